@@ -206,11 +206,11 @@ def check_format(files: Files, path: Path, recreate_advice: str = RECREATE_ADVIC
         data = read_whole(files, path / META_PROPERTIES)
         if data is None:
             return
-        found = _format_number(path / META_PROPERTIES, data)
+        data_format = _format_number(path / META_PROPERTIES, data)
         names = files.list(path)
     except (OSError, CorruptCheckpointError, StartError):
         return
-    _refuse_other_format(path, data, found, names, recreate_advice)
+    _refuse_other_format(path, data, data_format, names, recreate_advice)
 
 
 def check_roles(settings: Settings, recreate_advice: str = RECREATE_ADVICE) -> None:
@@ -225,18 +225,20 @@ def check_roles(settings: Settings, recreate_advice: str = RECREATE_ADVICE) -> N
 
 
 def _refuse_other_format(
-    path: Path, meta_data: bytes, found: int, names: Sequence[str], recreate_advice: str
+    path: Path, meta_data: bytes, data_format: int, names: Sequence[str], recreate_advice: str
 ) -> None:
     data_names = sorted(set(names) - _NOT_DATA)
-    if found == FORMAT or (found < FORMAT and not data_names):
+    if data_format == FORMAT or (data_format < FORMAT and not data_names):
         return
-    if found == UNNUMBERED and meta_data.startswith(b"#"):  # Java begins the file with the date.
+    if data_format == UNNUMBERED and meta_data.startswith(
+        b"#"
+    ):  # Java begins the file with the date.
         raise StartError(
             f"The data directory {path} was formatted by Apache Kafka, and has {data_names[0]}. "
             "Klamm cannot import Kafka's data, and has not changed it. To start over, "
             f"{recreate_advice}. If the directories need formatting, use Klamm's `kafka-storage`."
         )
-    raise FormatError(f"The data directory {path}", found, recreate_advice)
+    raise FormatError(f"The data directory {path}", data_format, recreate_advice)
 
 
 @contextmanager
@@ -256,7 +258,7 @@ def hold_lock(path: Path) -> Iterator[bool]:
         return
     except OSError as error:
         raise StartError(f"{path / LOCK} cannot be read: {_reason(error)}.") from error
-    _take(path, lock_fd)
+    _flock(path, lock_fd)
     try:
         yield True
     finally:
@@ -271,11 +273,11 @@ def _lock(path: Path) -> int:
             f"The data directory {path} cannot be written: {_reason(error)}. Give the user "
             "running the node write access, or choose another."
         ) from error
-    _take(path, lock_fd)
+    _flock(path, lock_fd)
     return lock_fd
 
 
-def _take(path: Path, lock_fd: int) -> None:
+def _flock(path: Path, lock_fd: int) -> None:
     """Lock the file, or close it and raise StartError if another process has locked it."""
     try:
         fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -318,14 +320,14 @@ def _load(
             "access."
         ) from error
     except CorruptCheckpointError as error:
-        raise _damaged(meta_path, str(error)) from error
+        raise _damage_error(meta_path, str(error)) from error
     if data is not None:
-        found = _format_number(meta_path, data)
-        _refuse_other_format(path, data, found, names, RECREATE_ADVICE)
+        data_format = _format_number(meta_path, data)
+        _refuse_other_format(path, data, data_format, names, RECREATE_ADVICE)
         meta = parse_meta(meta_path, data)
         _check_owner(path, meta, cluster_id, node_id)
         # The file was written by Kafka's tool, by an earlier version, or by hand.
-        if found != FORMAT or not has_checksum_line(data):
+        if data_format != FORMAT or not has_checksum_line(data):
             _write(files, path, meta)
         return meta
     others = [name for name in names if name not in _IGNORED]
@@ -383,7 +385,7 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
     values = _parse_values(meta_path, data)
     missing = [key for key in _KEYS if not values.get(key)]
     if missing:
-        raise _damaged(meta_path, f"{', '.join(missing)} is not set")
+        raise _damage_error(meta_path, f"{', '.join(missing)} is not set")
     if values["version"] != _VERSION:
         raise StartError(
             f"{meta_path} has version {values['version']!r}, but this program supports only "
@@ -393,7 +395,7 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
     try:
         directory_id = parse_uuid(values["directory.id"])
     except ValueError as error:
-        raise _damaged(meta_path, f"directory.id: {error}") from error
+        raise _damage_error(meta_path, f"directory.id: {error}") from error
     return MetaProperties(
         cluster_id=values["cluster.id"],
         node_id=node_id,
@@ -407,18 +409,18 @@ def _parse_values(meta_path: Path, data: bytes) -> dict[str, str]:
     try:
         text = (decode_lines(data) if has_checksum_line(data) else data).decode()
     except UnicodeDecodeError as error:
-        raise _damaged(meta_path, "it is not a text file") from error
+        raise _damage_error(meta_path, "it is not a text file") from error
     except ValueError as error:
-        raise _damaged(meta_path, str(error)) from error
+        raise _damage_error(meta_path, str(error)) from error
     values: dict[str, str] = {}
     for line in text.splitlines():
         if not line.strip() or line.startswith(("#", "!")):
             continue
         key, equals, value = line.partition("=")
         if not equals:
-            raise _damaged(meta_path, f"{line!r} is not key=value")
+            raise _damage_error(meta_path, f"{line!r} is not key=value")
         if key.strip() in values:
-            raise _damaged(meta_path, f"{key.strip()} is set twice")
+            raise _damage_error(meta_path, f"{key.strip()} is set twice")
         values[key.strip()] = value.strip()
     return values
 
@@ -430,7 +432,7 @@ def _format_number(meta_path: Path, data: bytes) -> int:
 
 def _parse_number(meta_path: Path, key: str, text: str) -> int:
     if not (text.isdigit() and text.isascii() and len(text) <= _DIGITS_MAX):
-        raise _damaged(meta_path, f"{key} must be a number, got {text[:40]!r}")
+        raise _damage_error(meta_path, f"{key} must be a number, got {text[:40]!r}")
     return int(text)
 
 
@@ -440,7 +442,7 @@ def _parse_controllers(meta_path: Path, text: str | None) -> tuple[QuorumVoter, 
     try:
         return parse_voters(tuple(filter(None, text.split(","))))
     except ValueError as error:
-        raise _damaged(meta_path, f"{_INITIAL_CONTROLLERS} {error}") from error
+        raise _damage_error(meta_path, f"{_INITIAL_CONTROLLERS} {error}") from error
 
 
 def _encode_user(user: ScramUser, credential: ScramCredential) -> str:
@@ -462,7 +464,7 @@ def _parse_users(meta_path: Path, text: str) -> InitialUsers:
             credential = ScramCredential(salt, stored_key, server_key, int(iterations))
             users.append(((unquote(name), ScramMechanism(int(mechanism))), credential))
     except ValueError as error:
-        raise _damaged(meta_path, f"{_INITIAL_USERS}: {error}") from error
+        raise _damage_error(meta_path, f"{_INITIAL_USERS}: {error}") from error
     return tuple(users)
 
 
@@ -480,7 +482,7 @@ def _check_owner(path: Path, meta: MetaProperties, cluster_id: str | None, node_
         )
 
 
-def _damaged(meta_path: Path, reason: str) -> StartError:
+def _damage_error(meta_path: Path, reason: str) -> StartError:
     return StartError(
         f"{meta_path} is damaged: {reason}. Restore it from a backup; or, if the other nodes have "
         "all the data, move the whole directory aside and start with an empty one."

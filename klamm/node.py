@@ -27,7 +27,7 @@ from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from klamm.common import event_loop, gc_tuning
-from klamm.common.errors import RAISE_LIMIT, StartError, UnknownRecordError, lacks_descriptor
+from klamm.common.errors import RAISE_LIMIT_ADVICE, StartError, UnknownRecordError, lacks_descriptor
 from klamm.config import security
 from klamm.config.load import Arguments, parse_arguments
 from klamm.config.settings import Settings
@@ -40,7 +40,7 @@ STOP_REQUEST = b"\0"
 NO_MEMORY = b"klamm: out of memory; the node exits at once.\n"
 
 _log = logs.logger(__name__)
-_shortage = logs.RateLimitedLogger(_log, lines=1, interval_s=10)
+_shortage_log = logs.RateLimitedLogger(_log, lines=1, interval_s=10)
 
 
 class NodeConfig(Protocol):
@@ -143,7 +143,7 @@ def on_started() -> None:
     gc.freeze()
     gc.enable()
     gc_tuning.collect_on_timer(asyncio.get_running_loop())
-    event_loop.forget_steps()
+    event_loop.reset_longest_step()
 
 
 def handle_signals(stop: Callable[[signal.Signals], None], abort: Callable[[], None]) -> None:
@@ -184,7 +184,9 @@ def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> 
     connections wait, and asyncio resumes accepting them after a second."""
     error = context.get("exception")
     if lacks_descriptor(error):
-        _shortage.warning(f"too many open files: new connections must wait. {RAISE_LIMIT}")
+        _shortage_log.warning(
+            f"too many open files: new connections must wait. {RAISE_LIMIT_ADVICE}"
+        )
         return
     if isinstance(error, ValueError) and "._start_serving(" in context.get("message", ""):
         return  # asyncio does not cancel that retry if the listener is closed within the second.

@@ -104,11 +104,11 @@ def _ongoing(topic: TopicImage, partitions: Iterable[PartitionImage]) -> Ongoing
             OngoingPartitionReassignment(
                 partition_index=partition.partition,
                 replicas=list(partition.replicas),
-                adding_replicas=list(partition.joining),
+                adding_replicas=list(partition.adding_to_target),
                 removing_replicas=list(partition.removing),
             )
             for partition in partitions
-            if partition.moves
+            if partition.is_reassigning
         ],
     )
 

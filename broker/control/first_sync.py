@@ -6,7 +6,7 @@ replica. The broker does not wait for partitions that have no leader.
 """
 
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.not_ready import Awaited, NotReady
+from klamm.common.not_ready import NotReady, WaitReason
 from klamm.metadata.image import TopicsImage
 
 
@@ -43,4 +43,4 @@ class FirstSync:
             "the broker has not been in sync since it started: it is not in the ISR of "
             f"{behind[0]}{others}"
         )
-        return [NotReady(text, Awaited.REPLICATION)]
+        return [NotReady(text, WaitReason.REPLICATION)]

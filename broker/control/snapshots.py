@@ -153,7 +153,7 @@ async def _read(reader: SnapshotReader, rest: bytearray, snapshot_id: OffsetAndE
             )
         if len(data) - at < size:
             break
-        reader.take(memoryview(data)[at : at + size])
+        reader.add_batch(memoryview(data)[at : at + size])
         at += size
         await time_slices.wait()
     del rest[:at]

@@ -16,7 +16,7 @@ from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.groups.share import ShareGroup
 from klamm.common.errors import KlammError
 from klamm.faults.fault import TEST_PRODUCER
-from klamm.faults.messages import MOMENT_S, EndSessions, Rebalance
+from klamm.faults.messages import CLIENT_REACTION_S, EndSessions, Rebalance
 from klamm.protocol.api import ApiKey
 
 GROUP_APIS = (
@@ -108,7 +108,7 @@ class Sessions:
                 if pending[1] is not command
             }
             if command.written:
-                await asyncio.sleep(MOMENT_S)
+                await asyncio.sleep(CLIENT_REACTION_S)
         return members
 
     async def _end_closed(self) -> None:
@@ -177,6 +177,6 @@ def _take_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bo
 async def _handle_after_delay(
     handle: Handler, services: BrokerServices, context: RequestContext, request: Any
 ) -> AnyResponse:
-    await asyncio.sleep(MOMENT_S)
+    await asyncio.sleep(CLIENT_REACTION_S)
     response = handle(services, context, request)
     return await response if isinstance(response, Awaitable) else response

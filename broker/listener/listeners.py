@@ -23,12 +23,12 @@ from broker.listener.security import SecuritySetup
 from broker.peers import sending_broker
 from broker.quotas.connections import ConnectionQuotas
 from klamm.common.clock import Clock, SystemClock
-from klamm.common.errors import RAISE_LIMIT
+from klamm.common.errors import RAISE_LIMIT_ADVICE
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.access import ScramCredential, ScramUser
 from klamm.net import descriptors
 from klamm.net.connection_scheduler import ConnectionScheduler
-from klamm.net.listening import listening
+from klamm.net.listening import open_sockets
 from klamm.net.unauthenticated import TlsServerProtocol, UnauthenticatedConnections
 from klamm.telemetry.logs import RateLimitedLogger, logger
 from klamm.telemetry.metrics import BROKER_CONNECTIONS, BROKER_CONNECTIONS_REFUSED
@@ -96,7 +96,7 @@ class Listeners:
         config = self._config
         try:
             for listener in config.listeners:
-                self._sockets[listener.name] = await listening(
+                self._sockets[listener.name] = await open_sockets(
                     listener,
                     backlog=config.socket_listen_backlog_size,
                     send_bytes=config.socket_send_buffer_bytes,
@@ -330,7 +330,8 @@ class Listeners:
             connection.abort()
         if closed:
             self._closed.warning(
-                f"idle connections closed: too many open files. {RAISE_LIMIT}", count=len(closed)
+                f"idle connections closed: too many open files. {RAISE_LIMIT_ADVICE}",
+                count=len(closed),
             )
 
     def _close_sockets(self) -> None:

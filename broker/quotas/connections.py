@@ -8,7 +8,7 @@
 from collections.abc import Mapping
 
 from broker.quotas.rate import Rate, Rates, Windows
-from klamm.config.listeners import normal_address
+from klamm.config.listeners import normalize_address
 from klamm.metadata.delta import MetadataDelta
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.quotas import CONNECTION_CREATION_RATE, DEFAULT, IP
@@ -26,7 +26,7 @@ class ConnectionQuotas:
         """Called by the metadata loader with each new image."""
         if delta.quotas_changed:
             self._limits = {
-                normal_address(name): quotas[CONNECTION_CREATION_RATE]
+                normalize_address(name): quotas[CONNECTION_CREATION_RATE]
                 for ((kind, name), *_), quotas in image.quotas.items()
                 if kind == IP and CONNECTION_CREATION_RATE in quotas
             }
@@ -36,7 +36,7 @@ class ConnectionQuotas:
         its limit, in which case the connection is not counted."""
         if not self._limits:
             return 0
-        address = normal_address(host)
+        address = normalize_address(host)
         limit = self._limits.get(address, self._limits.get(DEFAULT))
         if limit is None:
             return 0

@@ -30,7 +30,7 @@ class TopicConfigs:
 
     def take_defaults(self, image: MetadataImage) -> None:
         dynamic = (image.config(*resource) for resource in self._resources)
-        self._defaults = dynamic_keys.over(self._own, *dynamic)
+        self._defaults = dynamic_keys.with_overrides(self._own, *dynamic)
         self._effective.clear()
 
     def get(self, topic: str, image: MetadataImage) -> TopicConfig:

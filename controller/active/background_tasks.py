@@ -34,9 +34,9 @@ from klamm.config.dynamic_keys import MIN_INSYNC
 from klamm.directory import InitialUsers
 from klamm.metadata.features import (
     METADATA_VERSION,
-    METADATA_VERSION_LEVEL,
+    METADATA_VERSION_MAX,
     TRANSACTION_VERSION,
-    TRANSACTION_VERSION_LEVEL,
+    TRANSACTION_VERSION_MAX,
 )
 from klamm.metadata.records import (
     Cause,
@@ -296,8 +296,8 @@ class BackgroundTasks:
         levels = (
             # This comes first, because it determines how to read the other records.
             (FORMAT_KEY, FORMAT),
-            (METADATA_VERSION, METADATA_VERSION_LEVEL),
-            (TRANSACTION_VERSION, TRANSACTION_VERSION_LEVEL),
+            (METADATA_VERSION, METADATA_VERSION_MAX),
+            (TRANSACTION_VERSION, TRANSACTION_VERSION_MAX),
         )
         await self._write(
             PeriodicTask.BOOTSTRAP,

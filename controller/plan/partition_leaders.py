@@ -116,7 +116,7 @@ def _common_change(
     leader. Returns None in all other cases.
     """
     isr = update.isr
-    is_special = partition.elr or partition.lost or partition.moves or update.lost
+    is_special = partition.elr or partition.lost or partition.is_reassigning or update.lost
     if is_special or update.assignment or update.raises_epoch:
         return None
     if isr == partition.isr or len(isr) < rules.min_insync:
@@ -166,7 +166,7 @@ def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImag
     """
     after = partition
     isr = update.isr
-    if update.assignment is not None or partition.moves:
+    if update.assignment is not None or partition.is_reassigning:
         assignment = update.assignment or Assignment.from_partition(partition)
         assignment, isr = assignment.complete(isr)
         after = partition._replace(**assignment._asdict())

@@ -99,7 +99,7 @@ def _assignment_before(
     Raises:
         ApiError: No reassignment is in progress, or cancelling it would lose committed records.
     """
-    if not partition.moves:
+    if not partition.is_reassigning:
         raise ApiError(
             ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "the partition is not being reassigned"
         )

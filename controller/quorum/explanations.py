@@ -10,7 +10,7 @@ from controller.raft.state import RaftState
 from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId
 from klamm.quorum_status.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
 from klamm.quorum_status.status import majority_of
-from klamm.quorum_status.wording import LOGS_LOST, NOT_BEGUN
+from klamm.quorum_status.wording import LOGS_LOST_ADVICE, START_ALL_ADVICE
 
 
 def why_no_leader(
@@ -65,7 +65,11 @@ def advise_without_leader(state: RaftState) -> str:
             "vote. `klamm quorum describe` asks each of them, and says what to do"
         )
     responded = {disk.node_id for disk in state.disks}
-    return LOGS_LOST if state.others and responded.issuperset(state.others) else NOT_BEGUN
+    return (
+        LOGS_LOST_ADVICE
+        if state.others and responded.issuperset(state.others)
+        else START_ALL_ADVICE
+    )
 
 
 def why_no_vote(state: RaftState, now_ms: int) -> NoVote | None:

@@ -30,7 +30,7 @@ from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import NodeId, TopicId, format_uuid
 from klamm.common.request_limits import RESOURCES_MAX, TOPICS_MAX
 from klamm.common.time_slices import TimeSlices
-from klamm.config.listeners import normal_address
+from klamm.config.listeners import normalize_address
 from klamm.metadata.access import CLUSTER, AclOperation, AclResourceType
 from klamm.metadata.image import MetadataImage
 from klamm.rpc.channel import BROKER_AGENT, broker_agent
@@ -489,4 +489,4 @@ def _subject(certificate: bytes) -> str:
 def _host(peer: str) -> str:
     """Extract the IP address from a peer such as `ipv4:127.0.0.1:4711` or `ipv6:%5B::1%5D:4711`."""
     address = urllib.parse.unquote(peer).partition(":")[2].rpartition(":")[0]
-    return normal_address(address.strip("[]"))
+    return normalize_address(address.strip("[]"))

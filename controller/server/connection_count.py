@@ -10,7 +10,7 @@ import socket
 from collections import Counter
 from contextlib import suppress
 
-from klamm.config.listeners import normal_address
+from klamm.config.listeners import normalize_address
 from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -55,7 +55,7 @@ async def warn_near_limit(port: int, limit: int) -> None:
                 "check whether an application is leaking gRPC channels",
                 connections=hosts.total(),
                 limit=limit,
-                busiest_host=normal_address(host),
+                busiest_host=normalize_address(host),
                 from_that_host=count,
             )
         elif is_near and hosts.total() < CLEAR_SHARE * limit:

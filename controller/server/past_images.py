@@ -134,6 +134,6 @@ def _read_piece(
 ) -> int:
     """Pass a snapshot's next batches to `reader`, and return the byte position after them."""
     for header, batch in iter_batches(files.read(snapshot_id, position, PIECE_BYTES)):
-        reader.take(batch)
+        reader.add_batch(batch)
         position += header.size_bytes
     return position

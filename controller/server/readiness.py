@@ -16,7 +16,7 @@ from controller.active.decisions import MetadataStateMachine
 from controller.quorum.quorum import Quorum
 from controller.server.grpc_server import GrpcServer
 from klamm.common.ids import NO_NODE
-from klamm.common.not_ready import Awaited, NotReady
+from klamm.common.not_ready import NotReady, WaitReason
 from klamm.quorum_status.reasons import NoVote, NoVoteReason
 from klamm.telemetry.logs import logger
 
@@ -58,7 +58,9 @@ class Readiness:
         # broker in the same pod out of service.
         is_disk_full = no_vote is not None and no_vote.reason is NoVoteReason.DISK_FULL
         if no_vote is not None and not is_disk_full:
-            awaited = Awaited.ADMINISTRATOR if no_vote.reason.needs_administrator else Awaited.OTHER
+            awaited = (
+                WaitReason.ADMINISTRATOR if no_vote.reason.needs_administrator else WaitReason.OTHER
+            )
             reasons.append(NotReady(self._quorum.no_vote_reason, awaited))
         if self._quorum.leader == NO_NODE:
             epoch = self._quorum.epoch

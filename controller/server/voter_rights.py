@@ -10,7 +10,7 @@ from controller.quorum.quorum import Quorum
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.common.persistent_map import Map
-from klamm.config.listeners import normal_address
+from klamm.config.listeners import normalize_address
 from klamm.config.security import AuthorizerConfig
 from klamm.metadata.access import AclOperation, AclResourceType
 from klamm.security.acls import Acls, Authorizer, Requester
@@ -71,7 +71,7 @@ class VoterRights:
             # We do not know which source address our peers see. Try their hosts as well as our own,
             # since we may share a machine.
             hosts = {requester.host for _, requester in self._streams.values()}
-            hosts.add("" if me.endpoint is None else normal_address(me.endpoint.host))
+            hosts.add("" if me.endpoint is None else normalize_address(me.endpoint.host))
             principal = self._own_principal()
             users[me.node_id] = {Requester(principal, host) for host in hosts}
         return users

@@ -187,7 +187,7 @@ NO_MAJORITY = "the quorum has no majority"
 NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
 """Too many open files, in this process or the whole system. Nothing was done."""
 
-RAISE_LIMIT = "Raise the limit with ulimit -n, or with LimitNOFILE in a systemd service"
+RAISE_LIMIT_ADVICE = "Raise the limit with ulimit -n, or with LimitNOFILE in a systemd service"
 """What to do after an error in NO_DESCRIPTOR."""
 
 
@@ -339,7 +339,9 @@ class ResourceShortageError(StorageError):
         """`needed_bytes` is 0 if the size is unknown. `detail` replaces it in the message."""
         self.reason = TOO_MANY_OPEN_FILES if lacks_descriptor(error) else DISK_FULL
         if lacks_descriptor(error):
-            super().__init__(f"too many open files, so {path} cannot be opened. {RAISE_LIMIT}")
+            super().__init__(
+                f"too many open files, so {path} cannot be opened. {RAISE_LIMIT_ADVICE}"
+            )
         elif detail or needed_bytes:
             detail = detail or f"{needed_bytes} bytes needed"
             super().__init__(f"no space left for {path}: {detail}")

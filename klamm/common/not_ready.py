@@ -4,7 +4,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 
-class Awaited(StrEnum):
+class WaitReason(StrEnum):
     """What an unready node is waiting for. The values appear in the JSON of `/readyz`."""
 
     ADMINISTRATOR = "administrator"
@@ -18,4 +18,4 @@ class Awaited(StrEnum):
 
 class NotReady(NamedTuple):
     text: str
-    waits_for: Awaited = Awaited.OTHER
+    waits_for: WaitReason = WaitReason.OTHER

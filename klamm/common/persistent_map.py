@@ -18,15 +18,15 @@ class Map(Mapping[K, V]):
     __slots__ = ("_buckets", "_size")
 
     def __init__(self, entries: Mapping[K, V] | Iterable[tuple[K, V]] = ()) -> None:
-        together = dict(entries)
+        merged = dict(entries)
         count = 1
-        while len(together) > 2 * count * count:
+        while len(merged) > 2 * count * count:
             count *= 2
-        self._size = len(together)
-        self._buckets: list[dict[K, V]] = [together]
+        self._size = len(merged)
+        self._buckets: list[dict[K, V]] = [merged]
         if count > 1:
             self._buckets = [{} for _ in range(count)]
-            for key, value in together.items():
+            for key, value in merged.items():
                 self._buckets[hash(key) % count][key] = value
 
     def __getitem__(self, key: K) -> V:
@@ -78,17 +78,19 @@ class Map(Mapping[K, V]):
         before = self._buckets
         count = len(self._buckets)
         buckets = before.copy()
-        concerned = {hash(key) % count for key in chain(changes, deleted)}
-        for at in concerned:
-            buckets[at] = buckets[at].copy()
+        changed_indexes = {hash(key) % count for key in chain(changes, deleted)}
+        for index in changed_indexes:
+            buckets[index] = buckets[index].copy()
         for key in deleted:
             del buckets[hash(key) % count][key]
         for key, value in changes.items():
             buckets[hash(key) % count][key] = value
-        made: Map[K, V] = Map()
-        made._buckets = buckets
-        made._size = self._size + sum(len(buckets[at]) - len(before[at]) for at in concerned)
-        return made if made._size <= 8 * count * count else Map(made)
+        result: Map[K, V] = Map()
+        result._buckets = buckets
+        result._size = self._size + sum(
+            len(buckets[index]) - len(before[index]) for index in changed_indexes
+        )
+        return result if result._size <= 8 * count * count else Map(result)
 
 
 class _Items(ItemsView[K, V]):

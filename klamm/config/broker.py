@@ -173,11 +173,13 @@ class BrokerConfig:
         voters = node.voters(settings, problems)
         servers = _bootstrap_servers(settings, voters, problems)
         bound, advertised = node.listeners(settings, "broker", problems)
-        inter_broker = _inter_broker(settings, bound, advertised, problems)
+        inter_broker_name = _inter_broker_name(settings, bound, advertised, problems)
         security = {
             listener.name: listener_security(settings, listener, problems) for listener in bound
         }
-        between = next((listener for listener in bound if listener.name == inter_broker), None)
+        inter_broker_listener = next(
+            (listener for listener in bound if listener.name == inter_broker_name), None
+        )
         names = tuple(field.name for field in fields(BrokerConfig))
         values: dict[str, Any] = {
             **node.plain_values(settings, names),
@@ -185,11 +187,12 @@ class BrokerConfig:
             "cluster_id": cluster_id,
             "listeners": bound,
             "advertised_listeners": advertised,
-            "inter_broker_listener_name": inter_broker,
+            "inter_broker_listener_name": inter_broker_name,
             "security": security,
-            "inter_broker_security": between
+            "inter_broker_security": inter_broker_listener
             and LinkSecurity(
-                tls=security[between.name].tls, login=login(settings, between, problems)
+                tls=security[inter_broker_listener.name].tls,
+                login=login(settings, inter_broker_listener, problems),
             ),
             "controller_tls": controller_tls(settings, problems),
             "http_tls": http_tls(settings, problems),
@@ -229,8 +232,8 @@ def _bootstrap_servers(
     settings: Settings, voters: tuple[QuorumVoter, ...], problems: Problems
 ) -> tuple[str, ...]:
     servers = node.bootstrap_servers(settings, voters, problems)
-    named = ("controller.quorum.voters", "controller.quorum.bootstrap.servers")
-    if not servers and all(settings[key].text is None for key in named):
+    keys = ("controller.quorum.voters", "controller.quorum.bootstrap.servers")
+    if not servers and all(settings[key].text is None for key in keys):
         problems.add(
             "controller.quorum.voters (ID@HOST:PORT,…) or controller.quorum.bootstrap.servers "
             "(HOST:PORT,…) is required to find the controllers."
@@ -258,7 +261,7 @@ def _create_topics(settings: Settings, problems: Problems) -> tuple[InitialTopic
         return ()
 
 
-def _inter_broker(
+def _inter_broker_name(
     settings: Settings,
     bound: tuple[Listener, ...],
     advertised: tuple[Listener, ...],
@@ -268,12 +271,12 @@ def _inter_broker(
     setting = settings["inter.broker.listener.name"]
     if setting.value is None:
         protocol = settings["security.inter.broker.protocol"]
-        fits = [
+        candidates = [
             listener for listener in bound if protocol.value in (None, listener.security_protocol)
         ]
-        if bound and not fits:
+        if bound and not candidates:
             problems.add(node.setting_error(protocol, "no listener uses this protocol"))
-        return fits[0].name if fits else ""
+        return candidates[0].name if candidates else ""
     name = settings.text("inter.broker.listener.name").upper()
     for key, listeners in (("listeners", bound), ("advertised.listeners", advertised)):
         if listeners and name not in {listener.name for listener in listeners}:

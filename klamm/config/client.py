@@ -10,15 +10,17 @@ from klamm.config.settings import Problems, resolve
 from klamm.config.sources import ConfigEntry, from_file
 
 _NAME = "CLIENT"
-_BY_PASSWORD = MECHANISMS[:3]
+_PASSWORD_MECHANISMS = MECHANISMS[:3]
 
-_STORE = "ssl.truststore.location, with ssl.truststore.type=PEM"
-_OWN = "ssl.keystore.location, with ssl.keystore.type=PEM and key and certificate in one file"
+_TRUSTSTORE_KEYS = "ssl.truststore.location, with ssl.truststore.type=PEM"
+_KEYSTORE_KEYS = (
+    "ssl.keystore.location, with ssl.keystore.type=PEM and key and certificate in one file"
+)
 _LOGIN = "sasl.jaas.config"
 _LIBRDKAFKA_KEYS = {
-    "ssl.ca.location": _STORE,
-    "ssl.certificate.location": _OWN,
-    "ssl.key.location": _OWN,
+    "ssl.ca.location": _TRUSTSTORE_KEYS,
+    "ssl.certificate.location": _KEYSTORE_KEYS,
+    "ssl.key.location": _KEYSTORE_KEYS,
     "sasl.mechanisms": "sasl.mechanism",
     "sasl.username": _LOGIN,
     "sasl.password": _LOGIN,
@@ -53,12 +55,12 @@ def security_of(name: str, entries: Iterable[ConfigEntry]) -> LinkSecurity:
     Raises:
         StartError: A value is invalid, or cannot be used.
     """
-    by_key = {source.key: source for source in entries}
-    for key, kafkas in _LIBRDKAFKA_KEYS.items():
+    by_key = {entry.key: entry for entry in entries}
+    for key, kafka_key in _LIBRDKAFKA_KEYS.items():
         if key in by_key:
             raise StartError(
                 f"{name} is a librdkafka configuration. This command needs a configuration for "
-                f"Kafka's Java tools, where {key} is {kafkas}."
+                f"Kafka's Java tools, where {key} is {kafka_key}."
             )
 
     def one_of(key: str, default: str, allowed: tuple[str, ...]) -> str:
@@ -68,12 +70,16 @@ def security_of(name: str, entries: Iterable[ConfigEntry]) -> LinkSecurity:
         return found
 
     protocol = one_of("security.protocol", "PLAINTEXT", SECURITY_PROTOCOLS)
-    kept = [value for key, value in by_key.items() if key.startswith(("ssl.", "sasl.jaas."))]
+    security_entries = [
+        value for key, value in by_key.items() if key.startswith(("ssl.", "sasl.jaas."))
+    ]
     if protocol.startswith("SASL"):
-        mechanism = one_of("sasl.mechanism", "", _BY_PASSWORD)
-        kept.append(ConfigEntry("sasl.mechanism.inter.broker.protocol", mechanism, name))
+        mechanism = one_of("sasl.mechanism", "", _PASSWORD_MECHANISMS)
+        security_entries.append(
+            ConfigEntry("sasl.mechanism.inter.broker.protocol", mechanism, name)
+        )
     problems = Problems()
-    settings = resolve(kept, problems)
+    settings = resolve(security_entries, problems)
     listener = Listener(name=_NAME, host="", port=0, security_protocol=protocol)
     found = login(settings, listener, Problems())
     if found is not None and not found.user:

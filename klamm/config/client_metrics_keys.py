@@ -20,7 +20,7 @@ PATTERNS_BYTES_MAX = 8_192
 """The maximum total size of the `match` values in one request. Checking a pattern means compiling
 it, which takes some microseconds per byte, and the controller does that within one decision."""
 
-_MATCHED = {
+_MATCH_SELECTORS = {
     "client_instance_id",
     "client_id",
     "client_software_name",
@@ -62,7 +62,7 @@ def check(values: Mapping[str, str]) -> None:
 
 def _check_pattern(pattern: str) -> None:
     name, _, value = map(str.strip, pattern.partition("="))
-    if name not in _MATCHED or not value or not _is_regular_expression(value):
+    if name not in _MATCH_SELECTORS or not value or not _is_regular_expression(value):
         what = f"Illegal client matching pattern: {pattern}"
         raise ApiError(ErrorCode.INVALID_CONFIG, what)
 

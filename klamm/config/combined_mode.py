@@ -50,9 +50,9 @@ def mark(settings: Settings, cluster_id: str, node_id: int) -> None:
     if path.exists() and not is_marked(base):
         return
     ids = {"cluster.id": cluster_id, "node.id": str(node_id)}
-    of_broker = directories["broker"] / META_PROPERTIES
-    if of_broker.exists():
-        entries = read_properties(of_broker.read_text(errors="replace"))
+    broker_meta = directories["broker"] / META_PROPERTIES
+    if broker_meta.exists():
+        entries = read_properties(broker_meta.read_text(errors="replace"))
         ids |= {entry.key: entry.value for entry in entries if entry.key in ids}
     lines = ("version=1", *(f"{key}={value}" for key, value in ids.items()), MARK)
     content = "".join(f"{line}\n" for line in lines).encode()

@@ -112,26 +112,26 @@ def is_dynamic(name: str) -> bool:
     return name in DYNAMIC_KEYS or not is_known
 
 
-def over(defaults: TopicConfig, *own: Mapping[str, str]) -> TopicConfig:
+def with_overrides(defaults: TopicConfig, *overrides: Mapping[str, str]) -> TopicConfig:
     """The topic configuration after changes at run time.
 
     Args:
         defaults: From the broker's file.
-        own: The changed keys; later ones override earlier ones.
+        overrides: The changed keys; later ones override earlier ones.
     """
-    for setting in own:
-        as_topics = {_TOPIC_KEYS[key]: text for key, text in setting.items() if key in _TOPIC_KEYS}
-        if as_topics:
-            defaults = TopicConfig.effective(as_topics, defaults)
+    for setting in overrides:
+        topic_keys = {_TOPIC_KEYS[key]: text for key, text in setting.items() if key in _TOPIC_KEYS}
+        if topic_keys:
+            defaults = TopicConfig.effective(topic_keys, defaults)
     return defaults
 
 
 def violation(values: Mapping[str, str], *, for_all: bool) -> str | None:
     """Return why a request cannot set these values on one broker, or `for_all` brokers, in Kafka's
     words. None if it can."""
-    fixed = [name for name in values if not is_dynamic(name)]
-    if fixed:
-        return f"Cannot update these configs dynamically: [{', '.join(fixed)}]"
+    read_only = [name for name in values if not is_dynamic(name)]
+    if read_only:
+        return f"Cannot update these configs dynamically: [{', '.join(read_only)}]"
     for name, text in values.items():
         key = key_of(name)
         why = _unknown_key_violation(name, text) if key is None else value_violation(key, text)
@@ -142,11 +142,11 @@ def violation(values: Mapping[str, str], *, for_all: bool) -> str | None:
                 why = f"Error parsing configuration property '{name}': {error}"
         if why is not None:
             return why
-    of_one = [name for name in values if name in PER_BROKER]
-    if for_all and of_one:
+    per_broker = [name for name in values if name in PER_BROKER]
+    if for_all and per_broker:
         return (
             "Cannot update these configs at default cluster level, broker id must be specified: "
-            f"[{', '.join(of_one)}]"
+            f"[{', '.join(per_broker)}]"
         )
     return None
 
@@ -233,9 +233,9 @@ class DynamicConfig:
     def __post_init__(self) -> None:
         self.update()
 
-    def update(self, *own: Mapping[str, str]) -> list[str]:
-        """Apply the dynamic values in `own`, where later ones override earlier ones. All other keys
-        get their values from the file.
+    def update(self, *overrides: Mapping[str, str]) -> list[str]:
+        """Apply the dynamic values in `overrides`, where later ones override earlier ones. All
+        other keys get their values from the file.
 
         Returns:
             The keys whose values are invalid. They are ignored, because another version accepted
@@ -246,7 +246,7 @@ class DynamicConfig:
             parse: Callable[[str], Value | Mapping[str, int]]
             parse = _PARSERS.get(name, ALL_KEYS[name].parse)
             value = parse(self.settings[name].text or "")
-            for setting in own:
+            for setting in overrides:
                 if name in setting:
                     try:
                         value = parse(setting[name])

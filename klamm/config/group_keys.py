@@ -127,24 +127,24 @@ def broker_key(name: str) -> str:
     return f"group.{name}"
 
 
-def violations(own: Mapping[str, str]) -> dict[str, str]:
+def violations(overrides: Mapping[str, str]) -> dict[str, str]:
     """The invalid keys of a request to configure a group, with a message for each."""
     found = {}
-    for name, value in own.items():
+    for name, value in overrides.items():
         key = GROUP_KEYS.get(name)
         why = f"Unknown group config name: {name}" if key is None else _violation(key, value)
         if why is not None:
             found[name] = why
-    return found or conflicts(own)
+    return found or conflicts(overrides)
 
 
-def conflicts(own: Mapping[str, str]) -> dict[str, str]:
+def conflicts(overrides: Mapping[str, str]) -> dict[str, str]:
     """The keys of a group whose values contradict each other, with a message for each."""
     found = {}
     for session, heartbeat in _SESSIONS:
         try:
-            session_ms = GROUP_KEYS[session].parse_integer(own[session])
-            heartbeat_ms = GROUP_KEYS[heartbeat].parse_integer(own[heartbeat])
+            session_ms = GROUP_KEYS[session].parse_integer(overrides[session])
+            heartbeat_ms = GROUP_KEYS[heartbeat].parse_integer(overrides[heartbeat])
         except (KeyError, ValueError):
             continue  # An invalid value must not prevent changes to the other key.
         if session_ms <= heartbeat_ms:

@@ -36,8 +36,8 @@ def parse_topics(text: str, replicas_max: int = REPLICAS_MAX) -> tuple[InitialTo
     """
     topics = tuple(_topic(entry, replicas_max) for entry in re.split(r"[,\s]+", text) if entry)
     names = [topic.name for topic in topics]
-    if twice := [name for name in names if names.count(name) > 1]:
-        raise ValueError(f"{twice[0]} is listed twice")
+    if duplicates := [name for name in names if names.count(name) > 1]:
+        raise ValueError(f"{duplicates[0]} is listed twice")
     if len(topics) > TOPICS_MAX:
         raise ValueError(f"at most {TOPICS_MAX:,} topics are allowed, got {len(topics):,}")
     if (partitions := sum(topic.partitions for topic in topics)) > PARTITIONS_MAX:
@@ -60,8 +60,10 @@ def _topic(entry: str, replicas_max: int) -> InitialTopic:
     )
 
 
-def _number(entry: str, what: str, text: str, most: int) -> int:
-    if not (text.isascii() and text.isdecimal() and 1 <= int(text) <= most):
-        one_each = ", one per broker" if what == "REPLICAS" and most != REPLICAS_MAX else ""
-        raise ValueError(f"{entry}: {what} must be between 1 and {most:,}{one_each}, got {text!r}")
+def _number(entry: str, what: str, text: str, maximum: int) -> int:
+    if not (text.isascii() and text.isdecimal() and 1 <= int(text) <= maximum):
+        one_each = ", one per broker" if what == "REPLICAS" and maximum != REPLICAS_MAX else ""
+        raise ValueError(
+            f"{entry}: {what} must be between 1 and {maximum:,}{one_each}, got {text!r}"
+        )
     return int(text)

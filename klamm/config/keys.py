@@ -84,9 +84,9 @@ class ConfigKey:
             case Kind.BOOLEAN:
                 return _parse_boolean(text)
             case Kind.INT | Kind.LONG:
-                whole = self._number(int, text)
-                self._check_range(whole)
-                return whole
+                integer_value = self._number(int, text)
+                self._check_range(integer_value)
+                return integer_value
             case Kind.DOUBLE:
                 number = self._number(float, _JAVA_SUFFIX.sub("", text))
                 self._check_range(number)

@@ -116,8 +116,8 @@ def parse_listeners(
     """
     listeners = tuple(_listener(text, protocols, controller_names) for text in texts)
     names = [listener.name for listener in listeners]
-    if twice := sorted({name for name in names if names.count(name) > 1}):
-        raise ValueError(f"must list each listener once, but lists {', '.join(twice)} twice")
+    if duplicates := sorted({name for name in names if names.count(name) > 1}):
+        raise ValueError(f"must list each listener once, but lists {', '.join(duplicates)} twice")
     ports = [(listener.host, listener.port) for listener in listeners if listener.port != 0]
     if are_bound and len(set(ports)) != len(ports):
         raise ValueError("must use a different port for each listener")
@@ -144,7 +144,7 @@ def _listener(text: str, protocols: dict[str, str], controller_names: tuple[str,
     )
 
 
-def normal_address(host: str) -> str:
+def normalize_address(host: str) -> str:
     """An IP address in a uniform format: without a zone, and IPv4 addresses not mapped to IPv6."""
     try:
         address = ip_address(host.partition("%")[0])
@@ -158,8 +158,10 @@ def parse_voters(texts: tuple[str, ...]) -> tuple[QuorumVoter, ...]:
     """Parse `ID@HOST:PORT,…`. Returns the voters ordered by id."""
     voters = tuple(_voter(text) for text in texts)
     ids = [voter.voter_id for voter in voters]
-    if twice := sorted({node_id for node_id in ids if ids.count(node_id) > 1}):
-        raise ValueError(f"must list each voter once, but lists {', '.join(map(str, twice))} twice")
+    if duplicates := sorted({node_id for node_id in ids if ids.count(node_id) > 1}):
+        raise ValueError(
+            f"must list each voter once, but lists {', '.join(map(str, duplicates))} twice"
+        )
     return tuple(sorted(voters, key=lambda voter: voter.voter_id))
 
 

@@ -96,7 +96,7 @@ def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[Config
     file = () if arguments.file is None else read_file(arguments.file)
     entries = (*file, *from_environment(environment), *from_overrides(arguments.overrides))
     entries = with_former_directory(entries)
-    if any(source.key == CLUSTER_ID and source.text for source in entries):
+    if any(entry.key == CLUSTER_ID and entry.text for entry in entries):
         return entries
     return (*entries, *_formatted_cluster_id(resolve(entries, Problems())))
 
@@ -109,13 +109,13 @@ def with_former_directory(entries: tuple[ConfigEntry, ...]) -> tuple[ConfigEntry
     base = node.log_dirs(settings)[0]
     if len(roles) != 1:
         return entries
-    own = f"{base}/{roles[0]}"
+    role_directory = f"{base}/{roles[0]}"
     if os.path.exists(f"{base}/{META_PROPERTIES}"):
         had_both = combined_mode.is_marked(Path(base))
     else:
-        had_both = os.path.exists(f"{own}/{META_PROPERTIES}")
+        had_both = os.path.exists(f"{role_directory}/{META_PROPERTIES}")
     if had_both:
-        return (*entries, ConfigEntry("log.dirs", own, "the node's previous roles"))
+        return (*entries, ConfigEntry("log.dirs", role_directory, "the node's previous roles"))
     return entries
 
 
@@ -124,9 +124,9 @@ def _formatted_cluster_id(settings: Settings) -> Iterator[ConfigEntry]:
     for directory in node.data_directories(settings).values():
         path = Path(directory, META_PROPERTIES)
         if path.is_file():
-            for source in read_file(path):
-                if source.key == CLUSTER_ID:
-                    yield replace(source, origin=str(path))
+            for entry in read_file(path):
+                if entry.key == CLUSTER_ID:
+                    yield replace(entry, origin=str(path))
 
 
 def read_file(path: Path) -> tuple[ConfigEntry, ...]:

@@ -87,7 +87,7 @@ def listeners(
 
     Both may have the same file, and ignore each other's listeners.
     """
-    unset = {"broker": "PLAINTEXT://:9092", "controller": "CONTROLLER://:9093"}[role]
+    default = {"broker": "PLAINTEXT://:9092", "controller": "CONTROLLER://:9093"}[role]
     controller_names = tuple(
         member.upper() for member in settings.members("controller.listener.names")
     )
@@ -109,9 +109,9 @@ def listeners(
             if (listener.name in controller_names) == is_controller
         )
 
-    every = parse("listeners", settings.members("listeners") or (unset,))
-    bound = own(every)
-    if every and not bound:
+    all_listeners = parse("listeners", settings.members("listeners") or (default,))
+    bound = own(all_listeners)
+    if all_listeners and not bound:
         names = ", ".join(controller_names)
         sentence = (
             f"has no controller listener ({names})"
@@ -120,7 +120,7 @@ def listeners(
         )
         problems.add(setting_error(settings["listeners"], sentence))
     advertised = parse("advertised.listeners", settings.members("advertised.listeners"))
-    _check_advertised(settings, every, advertised, problems)
+    _check_advertised(settings, all_listeners, advertised, problems)
     return bound, tuple(_reachable(listener) for listener in own(advertised) or bound)
 
 
@@ -149,13 +149,13 @@ def _check_advertised(
 ) -> None:
     setting = settings["advertised.listeners"]
     names = {listener.name for listener in bound}
-    of_controllers = {member.upper() for member in settings.members("controller.listener.names")}
+    controller_names = {member.upper() for member in settings.members("controller.listener.names")}
     for listener in advertised:
         if listener.host in {"0.0.0.0", "::"}:  # noqa: S104 - compared, not bound
             problems.add(
                 setting_error(setting, f"other nodes and clients cannot connect to {listener}")
             )
-        if names and listener.name not in names | of_controllers:
+        if names and listener.name not in names | controller_names:
             problems.add(setting_error(setting, f"{listener.name} is not in listeners"))
 
 
@@ -174,23 +174,23 @@ def data_directories(settings: Settings) -> dict[str, str]:
     roles = settings.members("process.roles")
     base = log_dirs(settings)[0]
     directories = {role: f"{base}/{role}" if len(roles) > 1 else base for role in roles}
-    if "controller" in roles and (own := settings.text("metadata.log.dir")):
-        directories["controller"] = own
+    if "controller" in roles and (metadata_dir := settings.text("metadata.log.dir")):
+        directories["controller"] = metadata_dir
     return directories
 
 
 def topic_defaults(settings: Settings) -> TopicConfig:
     """The configuration of topics without overrides."""
-    own: dict[str, str] = {}
+    overrides: dict[str, str] = {}
     for key, broker_key in BROKER_SYNONYMS.items():
-        for older, unit_ms in reversed(COARSER_UNITS.get(key, ())):
-            value = settings[older].value
-            if isinstance(value, int) and not settings[older].is_default:
-                own[key] = str(value * unit_ms if value >= 0 else value)
+        for coarser_key, unit_ms in reversed(COARSER_UNITS.get(key, ())):
+            value = settings[coarser_key].value
+            if isinstance(value, int) and not settings[coarser_key].is_default:
+                overrides[key] = str(value * unit_ms if value >= 0 else value)
         setting = settings[broker_key]
         if not setting.is_default and setting.text is not None:
-            own[key] = setting.text
-    return TopicConfig.effective(own, KAFKA_DEFAULTS)
+            overrides[key] = setting.text
+    return TopicConfig.effective(overrides, KAFKA_DEFAULTS)
 
 
 def plain_values(settings: Settings, names: tuple[str, ...]) -> dict[str, object]:

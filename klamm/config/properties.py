@@ -34,21 +34,21 @@ def read_properties(text: str) -> tuple[Property, ...]:
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
     """Lines joined after backslashes, without empty lines and comments, each with its number."""
-    begins = 0
+    first_number = 0
     parts = list[str]()
     for number, raw in enumerate(re.split(r"\r\n|\r|\n", text), start=1):
         line = raw.lstrip(" \t\f")
         if not parts:
             if not line or line[0] in "#!":
                 continue
-            begins = number
-        goes_on = (len(line) - len(line.rstrip("\\"))) % 2 == 1
-        parts.append(line[:-1] if goes_on else line)
-        if not goes_on:
-            yield begins, "".join(parts)
+            first_number = number
+        is_continued = (len(line) - len(line.rstrip("\\"))) % 2 == 1
+        parts.append(line[:-1] if is_continued else line)
+        if not is_continued:
+            yield first_number, "".join(parts)
             parts = []
     if parts:
-        yield begins, "".join(parts)
+        yield first_number, "".join(parts)
 
 
 def _split(line: str, number: int) -> Property:

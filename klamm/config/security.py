@@ -187,7 +187,7 @@ def tls_config(settings: Settings, listener: str) -> TlsConfig:
 
 
 def controller_tls(
-    settings: Settings, problems: Problems, *, serves: bool = False
+    settings: Settings, problems: Problems, *, is_server: bool = False
 ) -> TlsConfig | None:
     """Return the TLS settings for gRPC between nodes, or None for plaintext.
 
@@ -196,7 +196,7 @@ def controller_tls(
     Args:
         settings: The node's settings.
         problems: Gets all problems that are found.
-        serves: Whether the node is a controller.
+        is_server: Whether the node is a controller.
     """
     name = _controller_listener(settings)
     protocols = protocol_map(settings, problems)
@@ -213,7 +213,7 @@ def controller_tls(
     if not protocol.endswith("SSL"):
         return None
     config = tls_config(settings, name)
-    _check_grpc(settings, config, problems, serves=serves)
+    _check_grpc(settings, config, problems, is_server=is_server)
     return config
 
 
@@ -222,29 +222,31 @@ def _controller_listener(settings: Settings) -> str:
     return (settings.members("controller.listener.names") or ("CONTROLLER",))[0].upper()
 
 
-def _check_grpc(settings: Settings, config: TlsConfig, problems: Problems, *, serves: bool) -> None:
+def _check_grpc(
+    settings: Settings, config: TlsConfig, problems: Problems, *, is_server: bool
+) -> None:
     """Refuse settings that grpcio does not support."""
     name = config.listener
-    cannot = {
+    restrictions = {
         "ssl.endpoint.identification.algorithm": (not config.checks_hosts, "https"),
         "ssl.enabled.protocols": (set(config.versions) != set(TLS_VERSIONS), "TLSv1.2,TLSv1.3"),
         "ssl.cipher.suites": (bool(config.ciphers), ""),
-        "ssl.client.auth": (serves and config.client_auth == "requested", "required or none"),
+        "ssl.client.auth": (is_server and config.client_auth == "requested", "required or none"),
     }
-    for key, (is_wrong, allowed) in cannot.items():
+    for key, (is_wrong, allowed) in restrictions.items():
         if is_wrong:
             sentence = (
                 "controllers use gRPC, which does not support this: set "
                 f"listener.name.{name.lower()}.{key}={allowed}"
             )
             problems.add(setting_error(settings.of_listener(name, key), sentence))
-    if serves and not config.has_identity:
+    if is_server and not config.has_identity:
         problems.add(
             f"{name} is SSL: ssl.keystore.location must be set to a file with this node's private "
             "key and certificates."
         )
-    trusts = config.truststore_location or config.truststore_certificates
-    if serves and config.client_auth == "required" and not trusts:
+    truststore = config.truststore_location or config.truststore_certificates
+    if is_server and config.client_auth == "required" and not truststore:
         problems.add(
             f"{name} requires client certificates: ssl.truststore.location must be set to a file "
             "with the authorities that sign them."
@@ -273,11 +275,11 @@ def http_tls(settings: Settings, problems: Problems) -> TlsConfig | None:
 
 def are_nodes_anonymous(authorizer: AuthorizerConfig, tls: TlsConfig | None) -> bool:
     """Whether nodes are ANONYMOUS to the controllers, and ANONYMOUS is not a super user."""
-    is_known = tls is not None and tls.client_auth == "required"
-    return not is_known and ANONYMOUS not in authorizer.super_users
+    is_authenticated = tls is not None and tls.client_auth == "required"
+    return not is_authenticated and ANONYMOUS not in authorizer.super_users
 
 
-def check_nodes_known(
+def check_nodes_authenticate(
     authorizer: AuthorizerConfig | None, tls: TlsConfig | None, problems: Problems
 ) -> None:
     """Check that nodes authenticate to the controllers. An authorizer requires that, unless it
@@ -357,7 +359,7 @@ def _sasl(settings: Settings, listener: Listener, problems: Problems) -> SaslCon
             f"set to one or more of {', '.join(MECHANISMS)}."
         )
 
-    def whole(key: str, mechanism: str = "") -> int:
+    def integer(key: str, mechanism: str = "") -> int:
         value = settings.of_listener(listener.name, key, mechanism).value
         return value if isinstance(value, int) else 0
 
@@ -373,10 +375,10 @@ def _sasl(settings: Settings, listener: Listener, problems: Problems) -> SaslCon
         mechanisms=mechanisms,
         plain_users=users,
         max_reauth_ms={
-            mechanism: whole("connections.max.reauth.ms", mechanism) for mechanism in mechanisms
+            mechanism: integer("connections.max.reauth.ms", mechanism) for mechanism in mechanisms
         },
-        request_bytes_max=whole("sasl.server.max.receive.size"),
-        failure_delay_ms=whole("connection.failed.authentication.delay.ms"),
+        request_bytes_max=integer("sasl.server.max.receive.size"),
+        failure_delay_ms=integer("connection.failed.authentication.delay.ms"),
         oauth=_oauth(settings, listener.name, problems) if "OAUTHBEARER" in mechanisms else None,
     )
 
@@ -389,27 +391,29 @@ def controller_tokens(settings: Settings, problems: Problems) -> OauthConfig | N
 
 
 def _oauth(settings: Settings, listener: str, problems: Problems) -> OauthConfig:
-    def of(key: str) -> Setting:
+    def oauth_setting(key: str) -> Setting:
         return settings.of_listener(listener, f"sasl.oauthbearer.{key}", "OAUTHBEARER")
 
     for key in ("jwks.endpoint.url", "expected.audience", "expected.issuer"):
-        if not of(key).value:
+        if not oauth_setting(key).value:
             # Without any of these, tokens of other issuers or for other services would be valid.
             problems.add(f"{listener} supports OAUTHBEARER: sasl.oauthbearer.{key} is required.")
-    url = str(of("jwks.endpoint.url").value or "")
+    url = str(oauth_setting("jwks.endpoint.url").value or "")
     if url and not url.startswith(("https://", "http://", "file://")):
         problems.add(
-            setting_error(of("jwks.endpoint.url"), "must start with https://, file:// or http://")
+            setting_error(
+                oauth_setting("jwks.endpoint.url"), "must start with https://, file:// or http://"
+            )
         )
-    audiences = of("expected.audience").value
-    skew = of("clock.skew.seconds").value
-    refresh = of("jwks.endpoint.refresh.ms").value
+    audiences = oauth_setting("expected.audience").value
+    skew = oauth_setting("clock.skew.seconds").value
+    refresh = oauth_setting("jwks.endpoint.refresh.ms").value
     return OauthConfig(
         jwks_url=url,
         audiences=audiences if isinstance(audiences, tuple) else (),
-        issuer=str(of("expected.issuer").value or ""),
+        issuer=str(oauth_setting("expected.issuer").value or ""),
         skew_s=skew if isinstance(skew, int) else 0,
-        user_claim=str(of("sub.claim.name").value),
+        user_claim=str(oauth_setting("sub.claim.name").value),
         refresh_ms=refresh if isinstance(refresh, int) else 1,
     )
 

@@ -47,10 +47,10 @@ _REFUSED_PREFIXES = {
 """Unknown keys that Klamm rejects, because ignoring them could be unsafe. They are ignored if they
 are empty or `false`."""
 
-_RESEMBLES = 0.75
+_SUGGESTION_SIMILARITY = 0.75
 """The similarity at which a known key is suggested."""
 
-_MISSPELT = 0.89
+_MISSPELLING_SIMILARITY = 0.89
 """The similarity at which a key counts as misspelt. Variables for clients and plugins, such as
 KAFKA_SASL_MECHANISM, are less similar."""
 
@@ -148,8 +148,8 @@ class Settings:
 
     def of_listener(self, listener: str, key: str, mechanism: str = "") -> Setting:
         """The setting for a listener, or for a SASL mechanism of it."""
-        for own in (f"{listener}.{mechanism}.{key}", f"{listener}.{key}"):
-            if (found := self.by_listener.get(own.lower())) is not None:
+        for name in (f"{listener}.{mechanism}.{key}", f"{listener}.{key}"):
+            if (found := self.by_listener.get(name.lower())) is not None:
                 return found
         return self.by_key[key]
 
@@ -168,26 +168,26 @@ def resolve(entries: Iterable[ConfigEntry], problems: Problems) -> Settings:
     last: dict[str, ConfigEntry] = {}
     by_listener: dict[str, Setting] = {}
     unknown: dict[str, None] = {}
-    for source in entries:
-        name = OLD_NAMES.get(source.key, source.key)
-        if _FROM_A_PROVIDER.search(source.text):
-            shown = _shown(source)
+    for entry in entries:
+        name = OLD_NAMES.get(entry.key, entry.key)
+        if _FROM_A_PROVIDER.search(entry.text):
+            shown = _shown(entry)
             problems.add(
-                f"{source.key}={shown} ({source.origin}): "
+                f"{entry.key}={shown} ({entry.origin}): "
                 f"Klamm does not support config providers yet."
             )
         if name in ALL_KEYS:
-            if source.key != name and name in last and last[name].text != source.text:
+            if entry.key != name and name in last and last[name].text != entry.text:
                 other = f"{name} is {last[name].text}"
-                problems.add(f"{source.key}={source.text} ({source.origin}): {other}.")
-            last[name] = source
+                problems.add(f"{entry.key}={entry.text} ({entry.origin}): {other}.")
+            last[name] = entry
         elif (key := _key_of_listener(name)) is not None:
-            own = _parse(key, source, problems)
-            by_listener[name.removeprefix(LISTENER_PREFIX).lower()] = own
-        elif (why := _refusal(source)) is not None:
-            problems.add(f"{source.key}={_shown(source)} ({source.origin}): {why}")
+            setting = _parse(key, entry, problems)
+            by_listener[name.removeprefix(LISTENER_PREFIX).lower()] = setting
+        elif (why := _refusal(entry)) is not None:
+            problems.add(f"{entry.key}={_shown(entry)} ({entry.origin}): {why}")
         else:
-            unknown[source.key] = None
+            unknown[entry.key] = None
     parsed = {name: _parse(key, last.get(name), problems) for name, key in ALL_KEYS.items()}
     if parsed["klamm.profile"].value == "fast":
         for name, text in FAST_TIMERS.items():
@@ -217,11 +217,11 @@ def _shown(entry: ConfigEntry) -> str:
     password."""
     secret = ("password", "jaas", "secret", "keystore.key")
     is_secret = any(word in entry.key for word in secret)
-    meant = (ALL_KEYS[similar_key].kind for similar_key in _similar_keys(entry.key))
-    return HIDDEN if is_secret or Kind.PASSWORD in meant else entry.text
+    similar_kinds = (ALL_KEYS[similar_key].kind for similar_key in _similar_keys(entry.key))
+    return HIDDEN if is_secret or Kind.PASSWORD in similar_kinds else entry.text
 
 
-def _similar_keys(name: str, cutoff: float = _RESEMBLES) -> list[str]:
+def _similar_keys(name: str, cutoff: float = _SUGGESTION_SIMILARITY) -> list[str]:
     return get_close_matches(name, ALL_KEYS, n=2, cutoff=cutoff)
 
 
@@ -253,7 +253,9 @@ def _refusal(entry: ConfigEntry) -> str | None:
         return reason_to_refuse(entry.key, entry.text)
     # --override options are meant for this node, whereas files and environments may be shared with
     # others.
-    if not entry.origin.startswith("--override") and not _similar_keys(entry.key, _MISSPELT):
+    if not entry.origin.startswith("--override") and not _similar_keys(
+        entry.key, _MISSPELLING_SIMILARITY
+    ):
         return None
-    near = _similar_keys(entry.key)
-    return f"unknown key. Did you mean {' or '.join(near)}?" if near else "unknown key."
+    similar = _similar_keys(entry.key)
+    return f"unknown key. Did you mean {' or '.join(similar)}?" if similar else "unknown key."

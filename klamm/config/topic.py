@@ -68,14 +68,16 @@ class TopicConfig:
     local_retention_bytes: int
 
     @staticmethod
-    def effective(own: Mapping[str, str], defaults: "TopicConfig | None" = None) -> "TopicConfig":
-        """The configuration of a topic with its `own` keys, on nodes with these `defaults`.
+    def effective(
+        overrides: Mapping[str, str], defaults: "TopicConfig | None" = None
+    ) -> "TopicConfig":
+        """The configuration of a topic with these `overrides`, on nodes with these `defaults`.
 
         Unknown keys and values are ignored. They were checked when they were set, perhaps by a
         newer node, and the topic must remain available.
         """
         values: dict[str, Any] = {}
-        for name, text in own.items():
+        for name, text in overrides.items():
             key = TOPIC_KEYS.get(name)
             if key is not None:
                 with suppress(ValueError):
@@ -107,26 +109,26 @@ def value_text(value: Value) -> str:
     return str(value)
 
 
-def violations(own: Mapping[str, str | None]) -> dict[str, str]:
+def violations(overrides: Mapping[str, str | None]) -> dict[str, str]:
     """The invalid keys of a request to configure a topic, with a message for each.
 
     A value of None is Kafka's null, which is invalid for all topic keys.
     """
     found: dict[str, str] = {}
-    for name, value in own.items():
+    for name, value in overrides.items():
         if sentence := _violation(name, value):
             found[name] = sentence
-    return found or conflicts(own)
+    return found or conflicts(overrides)
 
 
-def conflicts(own: Mapping[str, str | None]) -> dict[str, str]:
+def conflicts(overrides: Mapping[str, str | None]) -> dict[str, str]:
     """The keys of a topic whose values contradict each other, with a message for each."""
     least, most = _COMPACTION_LAGS
-    if least not in own or most not in own:
+    if least not in overrides or most not in overrides:
         return {}
     try:
-        least_ms = TOPIC_KEYS[least].parse_integer(own[least] or "")
-        most_ms = TOPIC_KEYS[most].parse_integer(own[most] or "")
+        least_ms = TOPIC_KEYS[least].parse_integer(overrides[least] or "")
+        most_ms = TOPIC_KEYS[most].parse_integer(overrides[most] or "")
     except ValueError:
         return {}  # An invalid value must not prevent changes to the other key.
     if least_ms <= most_ms:

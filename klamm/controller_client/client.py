@@ -59,7 +59,7 @@ from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.quorum_pb2 import DescribeQuorumRequest, DescribeQuorumResponse
 
 Response = TypeVar("Response")
-Watched = TypeVar("Watched", metadata.WatchResponse, metadata.WatchPartitionsResponse)
+WatchResponseT = TypeVar("WatchResponseT", metadata.WatchResponse, metadata.WatchPartitionsResponse)
 
 TIMEOUT_MS = 30_000
 """The default timeout for a call, which matches Kafka's `request.timeout.ms`."""
@@ -884,7 +884,7 @@ class ControllerClient:
             try:
                 last = False
                 while not last:
-                    response = await self._checked(node, _next(call, BACKUP_SILENCE_MS_MAX))
+                    response = await self._await_checked(node, _next(call, BACKUP_SILENCE_MS_MAX))
                     yield response
                     last = response.last
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms
@@ -904,12 +904,12 @@ class ControllerClient:
 
     async def _follow(
         self,
-        start: Callable[[Node, Watched | None], "Stream[Watched]"],
+        start: Callable[[Node, WatchResponseT | None], "Stream[WatchResponseT]"],
         silence_ms_max: int,
         timeout_ms: int,
         *,
         allow_stale: bool = False,
-    ) -> AsyncGenerator[Watched, None]:
+    ) -> AsyncGenerator[WatchResponseT, None]:
         """Yield a watch's responses, switching controllers whenever one fails.
 
         If a controller fails in the middle of a fragmented response, the next controller resends
@@ -919,7 +919,7 @@ class ControllerClient:
             start: Opens a stream that resumes after the given response, which is None at first.
             allow_stale: Whether the watch accepts responses from a controller that is behind.
         """
-        last: Watched | None = None
+        last: WatchResponseT | None = None
         epoch = NO_EPOCH
         compacted: CompactedError | None = None
         failures = 0
@@ -929,7 +929,7 @@ class ControllerClient:
             call = start(node, last)
             try:
                 while True:
-                    response = await self._checked(node, _next_joined(call, silence_ms_max))
+                    response = await self._await_checked(node, _next_joined(call, silence_ms_max))
                     if last is not None and response.header.leader_id != last.header.leader_id:
                         self._discovery.refresh_soon()  # The leader may have been removed.
                     if not allow_stale:
@@ -971,17 +971,19 @@ class ControllerClient:
     ) -> Response:
         """Send a change to the leader, and retry it as long as that is safe and there is time."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        unknown: IndefiniteError | None = None  # Set once an attempt may have taken effect.
+        indefinite_error: IndefiniteError | None = (
+            None  # Set once an attempt may have taken effect.
+        )
 
         async def attempt() -> Response:
-            nonlocal unknown
+            nonlocal indefinite_error
             try:
                 return await self._call_leader(call, deadline_ms)
             except IndefiniteError as error:
-                unknown = error
+                indefinite_error = error
                 raise
 
-        retrying = self._retrying(deadline_ms, after_unknown=effect is not _Effect.UNGUARDED)
+        retrying = self._retry_policy(deadline_ms, after_unknown=effect is not _Effect.UNGUARDED)
         try:
             return await retrying(attempt)
         except IndefiniteError as error:
@@ -993,11 +995,11 @@ class ControllerClient:
             why = f"the response was lost; the change may have been applied ({error})"
             raise CommitUnknownError(why) from error
         except DefiniteError as error:
-            if unknown is None or effect is _Effect.NONE:
+            if indefinite_error is None or effect is _Effect.NONE:
                 raise
             why = (
-                f"an earlier attempt may have taken effect ({unknown}); the last attempt failed: "
-                f"{error}"
+                f"an earlier attempt may have taken effect ({indefinite_error}); the last attempt "
+                f"failed: {error}"
             )
             raise CommitUnknownError(why) from error
 
@@ -1076,14 +1078,16 @@ class ControllerClient:
         async def query(node: Node) -> Response:
             timeout = min(self._remaining_ms(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
             try:
-                return await self._checked(node, call(node, timeout))
+                return await self._await_checked(node, call(node, timeout))
             except KlammError as error:
                 failures[node.address] = error
                 self._connections.avoid(node)
                 raise
 
         try:
-            return await self._retrying(deadline_ms, after_unknown=True, stop=is_hopeless)(attempt)
+            return await self._retry_policy(deadline_ms, after_unknown=True, stop=is_hopeless)(
+                attempt
+            )
         except HandshakeError:
             raise
         except (ConnectionLostError, CommitUnknownError, UnreachableError) as error:
@@ -1095,7 +1099,7 @@ class ControllerClient:
                 f"no controller could answer the query within {timeout_ms} ms: {why}"
             ) from error
 
-    async def _checked(self, node: Node, pending: Awaitable[Response]) -> Response:
+    async def _await_checked(self, node: Node, pending: Awaitable[Response]) -> Response:
         """Await the response to a query, and check that it comes from the client's cluster.
 
         Raises:
@@ -1131,7 +1135,7 @@ class ControllerClient:
         self._discovery.check_not_replaced()
         return failures
 
-    def _retrying(
+    def _retry_policy(
         self,
         deadline_ms: int,
         *,
@@ -1214,7 +1218,7 @@ async def _next(call: "Stream[Response]", silence_ms_max: int) -> Response:
     return cast("Response", response)
 
 
-async def _next_joined(call: "Stream[Watched]", silence_ms_max: int) -> Watched:
+async def _next_joined(call: "Stream[WatchResponseT]", silence_ms_max: int) -> WatchResponseT:
     """Read a watch's next complete response, joining any fragments. Raises like `_next`."""
     response = await _next(call, silence_ms_max)
     if not response.fragment:
@@ -1243,5 +1247,5 @@ def _checked_epoch(latest: Epoch, header: metadata.ResponseHeader) -> Epoch:
 
 def _is_retriable(error: BaseException) -> bool:
     """Whether a retry, possibly at another controller, may succeed."""
-    passing = (NotControllerError, OverloadedError, UnreachableError, IndefiniteError)
-    return isinstance(error, passing) and not isinstance(error, HandshakeError)
+    transient = (NotControllerError, OverloadedError, UnreachableError, IndefiniteError)
+    return isinstance(error, transient) and not isinstance(error, HandshakeError)

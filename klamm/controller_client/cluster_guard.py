@@ -23,7 +23,7 @@ from klamm.common.identity import HEADER, Identity
 
 class _Binding(Enum):
     TENTATIVE = auto()
-    """The sources have not been compared yet, so the user may mean another cluster."""
+    """The bootstrap addresses have not been compared yet, so the user may mean another cluster."""
     SETTLED = auto()
     ABANDONED = auto()
     """A new client has replaced this one, and all responses are rejected."""
@@ -39,26 +39,26 @@ class _Absence(Enum):
 class ClusterGuard:
     """The identity of a client's cluster, and the addresses where that cluster is missing."""
 
-    def __init__(self, expected: Identity, sources: Collection[str]) -> None:
+    def __init__(self, expected: Identity, bootstrap_addresses: Collection[str]) -> None:
         """
         Args:
             expected: What is already known about the cluster.
-            sources: The addresses that define which cluster is meant. The first one that matches
-                `expected` supplies the rest of the identity. Empty for a node.
+            bootstrap_addresses: The addresses that define which cluster is meant. The first one
+                that matches `expected` supplies the rest of the identity. Empty for a node.
         """
         self.identity = expected
         self._expected = expected
-        self._sources = frozenset(sources)
-        is_ambiguous = len(sources) > 1 and not expected.cluster_uid
+        self._bootstrap_addresses = frozenset(bootstrap_addresses)
+        is_ambiguous = len(bootstrap_addresses) > 1 and not expected.cluster_uid
         self._binding = _Binding.TENTATIVE if is_ambiguous else _Binding.SETTLED
         self._absences: dict[str, _Absence] = {}
         self._alternatives: dict[str, Identity] = {}
-        """The other clusters that the user may have meant, keyed by the source at which each
+        """The other clusters that the user may have meant, keyed by the address at which each
         responded."""
 
     @property
     def is_tentative(self) -> bool:
-        """Whether the sources still have to be compared; see `settle`."""
+        """Whether the bootstrap addresses still have to be compared; see `settle`."""
         return self._binding is _Binding.TENTATIVE
 
     @property
@@ -67,8 +67,11 @@ class ClusterGuard:
 
     @property
     def is_replaced(self) -> bool:
-        """Whether another cluster responds at one of the sources, while ours responds at none."""
-        return self.is_absent_from(self._sources) and any(map(self._is_foreign, self._sources))
+        """Whether another cluster responds at one of the bootstrap addresses, while ours responds
+        at none."""
+        return self.is_absent_from(self._bootstrap_addresses) and any(
+            map(self._is_foreign, self._bootstrap_addresses)
+        )
 
     def is_absent_from(self, addresses: Collection[str]) -> bool:
         """Whether each of these addresses is unresponsive or leads to another cluster."""
@@ -86,7 +89,7 @@ class ClusterGuard:
         """Record a response whose `identity` matches the client's."""
         self._absences.pop(address, None)
         self._alternatives.pop(address, None)
-        if address in self._sources:
+        if address in self._bootstrap_addresses:
             self.identity = self.identity.completed_by(identity)
 
     def on_other_cluster(self, address: str, identity: Identity) -> None:
@@ -95,7 +98,7 @@ class ClusterGuard:
             # Forget the unresponsive addresses: a controller that was down may be back by now.
             foreign = [*filter(self._is_foreign, self._absences), address]
             self._absences = dict.fromkeys(foreign, _Absence.OTHER_CLUSTER)
-        if address in self._sources and self._expected.matches(identity):
+        if address in self._bootstrap_addresses and self._expected.matches(identity):
             self._alternatives[address] = identity
 
     def on_call_failed(self, address: str) -> None:
@@ -109,10 +112,10 @@ class ClusterGuard:
         self._absences.setdefault(address, _Absence.NO_RESPONSE)
 
     def settle(self) -> None:
-        """Commit to the current identity, after every source has had a chance to respond.
+        """Commit to the current identity, after every address has had a chance to respond.
 
         Raises:
-            WrongClusterError: The sources lead to different clusters.
+            WrongClusterError: The bootstrap addresses lead to different clusters.
         """
         if self._alternatives:
             address, other = min(self._alternatives.items())

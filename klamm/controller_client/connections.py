@@ -71,7 +71,7 @@ class Connections:
         self.transport = transport
         self.route = route
         self.bootstrap = frozenset(addresses)
-        self.seen = Observations()
+        self.observations = Observations()
         self._headers = headers
         self._nodes = {address: self.new_node(address) for address in addresses}
         self._responders: dict[str, NodeId] = {}
@@ -79,14 +79,14 @@ class Connections:
         self._tls_errors: dict[str, str] = {}
         """For each address that does not respond, why TLS fails there; empty if TLS is not the
         reason."""
-        self._following: dict[str, asyncio.Task[None]] = {}
+        self._dns_watches: dict[str, asyncio.Task[None]] = {}
         """For each address with a host name, the task that waits for a new IP address."""
         self._slow_attempts: dict[str, asyncio.Task[None]] = {}
-        self._checks: set[asyncio.Task[None]] = set()
+        self._tls_checks: set[asyncio.Task[None]] = set()
         self._by_id: dict[NodeId, str] = {}
         self._pinned: str | None = None
-        self._added = asyncio.Event()
-        self._next_any = random.randrange(len(self._nodes))
+        self._address_added = asyncio.Event()
+        self._query_index = random.randrange(len(self._nodes))
 
     # ── Addresses ─────────────────────────────────────────────────────────────────────────────
 
@@ -114,12 +114,12 @@ class Connections:
             _log.info("discovered a controller's address", node=node_id, address=address)
 
     def _add_address(self, address: str) -> None:
-        self._next_any %= len(self._nodes)  # Queries stay with their controller.
+        self._query_index %= len(self._nodes)  # Queries stay with their controller.
         if len(self._nodes) >= NODES_MAX:
             self._drop_oldest()
         self._nodes[address] = self.new_node(address)
-        self._added.set()
-        self._added = asyncio.Event()
+        self._address_added.set()
+        self._address_added = asyncio.Event()
 
     def forget_former_voters(self, voters: Mapping[NodeId, str]) -> None:
         """Forget the learned addresses that no voter advertises, unless they still work.
@@ -135,7 +135,7 @@ class Connections:
         }
         needed = {*voters.values(), *self.bootstrap, self._pinned}
         for address, node in list(self._nodes.items()):
-            is_working = node.is_connected and not self.seen.has_failed(address)
+            is_working = node.is_connected and not self.observations.has_failed(address)
             if address not in needed and not is_working:
                 self._drop(address)
                 _log.info("forgot a former controller's address", address=address)
@@ -143,7 +143,7 @@ class Connections:
     async def wait_new_address(self, known: tuple[str, ...]) -> None:
         """Wait until `addresses` differs from `known`."""
         while self.addresses == known:
-            await self._added.wait()
+            await self._address_added.wait()
 
     def pin(self, address: str | None) -> None:
         """Protect one address, the leader's, from being dropped. Replaces the previous pin."""
@@ -157,21 +157,21 @@ class Connections:
         self._drop(next(learned, others[0]))
 
     def _drop(self, address: str) -> None:
-        self._next_any %= len(self._nodes)
-        if self.addresses.index(address) < self._next_any:
-            self._next_any -= 1  # Queries stay with their controller.
+        self._query_index %= len(self._nodes)
+        if self.addresses.index(address) < self._query_index:
+            self._query_index -= 1  # Queries stay with their controller.
         del self._nodes[address]
         self._responders.pop(address, None)
-        if address in self._following:
-            self._following.pop(address).cancel()
-        self.seen.forget(address)
+        if address in self._dns_watches:
+            self._dns_watches.pop(address).cancel()
+        self.observations.forget(address)
         self.mark_reachable(address)
 
     def any(self) -> Node:
         """The controller that queries currently go to. The first one is random, to spread the
         load."""
         addresses = list(self._nodes)
-        return self.node(addresses[self._next_any % len(addresses)])
+        return self.node(addresses[self._query_index % len(addresses)])
 
     def pinned_or_any(self) -> Node:
         """The connection to the pinned address, or else the current one for queries."""
@@ -179,7 +179,7 @@ class Connections:
 
     def try_another(self) -> None:
         """Use the next controller for queries, because this one failed or lags behind."""
-        self._next_any += 1
+        self._query_index += 1
 
     def avoid(self, node: Node) -> None:
         """Like `try_another`, but only if `node` is still the controller for queries. Otherwise
@@ -196,17 +196,17 @@ class Connections:
             self._add_address(address)
         if self.transport.is_outdated(self._nodes[address].channel):
             self._reconnect(address)
-        if address not in self._following and dns_watch.is_host_name(
+        if address not in self._dns_watches and dns_watch.is_host_name(
             host := parse_address(address)[0]
         ):
-            self._following[address] = asyncio.create_task(self._follow(address, host))
+            self._dns_watches[address] = asyncio.create_task(self._watch_dns(address, host))
         return self._nodes[address]
 
     def new_node(self, address: str) -> Node:
         """A new connection to `address`."""
         return Node(address, self.transport.open_channel(address), self._headers)
 
-    async def _follow(self, address: str, host: str) -> None:
+    async def _watch_dns(self, address: str, host: str) -> None:
         while True:
             await dns_watch.wait_address_change(
                 host, is_connected=lambda: self._nodes[address].is_connected
@@ -216,7 +216,7 @@ class Connections:
     def on_wrong_node(self, address: str) -> None:
         """Handle a response from the wrong node at `address`. If the address is a host name, a new
         connection may lead elsewhere."""
-        node = self._nodes[address] if address in self._following else None
+        node = self._nodes[address] if address in self._dns_watches else None
         if node is not None and time.monotonic() - node.opened_s >= RECONNECT_PAUSE_S:
             self._reconnect(address)
 
@@ -234,7 +234,7 @@ class Connections:
 
     def stop(self) -> None:
         """Cancel the background tasks, but leave the channels open."""
-        for task in (*self._checks, *self._slow_attempts.values(), *self._following.values()):
+        for task in (*self._tls_checks, *self._slow_attempts.values(), *self._dns_watches.values()):
             task.cancel()
 
     async def close(self) -> None:
@@ -246,7 +246,7 @@ class Connections:
 
     def describe(self) -> str:
         """What was last seen at each address, for an error message."""
-        return self.seen.describe(self._nodes)
+        return self.observations.describe(self._nodes)
 
     def mark_reachable(self, address: str) -> None:
         """The controller at this address has responded."""
@@ -261,8 +261,8 @@ class Connections:
         if address not in self._tls_errors:
             self._tls_errors[address] = ""
             check = asyncio.create_task(self._explain(address), name=f"TLS check of {address}")
-            self._checks.add(check)
-            check.add_done_callback(self._checks.discard)
+            self._tls_checks.add(check)
+            check.add_done_callback(self._tls_checks.discard)
 
     async def _connect_slowly(self, node: Node) -> None:
         channel = await self.transport.connect_slowly(node.address, node.channel)

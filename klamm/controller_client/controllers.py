@@ -54,18 +54,18 @@ class Controllers:
         """
         addresses = addresses[:NODES_MAX]
         if route is Route.DIRECT:
-            self.guard = ClusterGuard(Identity(transport.cluster_id), sources=())
+            self.guard = ClusterGuard(Identity(transport.cluster_id), bootstrap_addresses=())
             self.connections = Connections(addresses, transport, route, headers=None)
             self._evidence = Evidence.HINT
         else:
-            self.guard = ClusterGuard(expected, sources=addresses)
+            self.guard = ClusterGuard(expected, bootstrap_addresses=addresses)
             self.connections = Connections(addresses, transport, route, self.guard.headers)
             self._evidence = Evidence.LEADER_RESPONSE
         self.discovery = Discovery(self.connections, self.guard, self._forget_leader_at)
         self._route = route
         self._leader: Leader | None = None
-        self._lost = _NO_LEADER
-        self._changed = asyncio.Event()
+        self._lost_leader = _NO_LEADER
+        self._leader_changed = asyncio.Event()
         self._search: asyncio.Task[Leader] | None = None
         self._waiters = 0
         self._refusals = 0
@@ -93,21 +93,21 @@ class Controllers:
     def leader(self, leader: Leader | None) -> None:
         self._leader = leader
         self.connections.pin(None if leader is None else leader.address)
-        self._changed.set()
-        self._changed = asyncio.Event()
+        self._leader_changed.set()
+        self._leader_changed = asyncio.Event()
 
     @property
     def _latest_epoch(self) -> Epoch:
         """The latest epoch whose leader this client has known."""
-        return self._lost.epoch if self._leader is None else self._leader.epoch
+        return self._lost_leader.epoch if self._leader is None else self._leader.epoch
 
     def leader_lost(self, leader: Leader) -> None:
         """The connection to `leader` broke: search again, unless another leader is known
         already."""
         if self.leader == leader:
             self.leader = None
-        if leader.epoch > self._lost.epoch:
-            self._lost = leader
+        if leader.epoch > self._lost_leader.epoch:
+            self._lost_leader = leader
 
     def _forget_leader_at(self, address: str) -> None:
         if self._leader is not None and self._leader.address == address:
@@ -142,12 +142,12 @@ class Controllers:
     async def wait_leader(self) -> None:
         """Wait until a leader is known. This does not start a search."""
         while self._leader is None:
-            await self._changed.wait()
+            await self._leader_changed.wait()
 
     async def wait_other_leader(self, address: str) -> Leader:
         """Wait until the leader is known to be a controller with another address."""
         while self._leader is None or self._leader.address == address:
-            await self._changed.wait()
+            await self._leader_changed.wait()
         return self._leader
 
     # ── Searching ─────────────────────────────────────────────────────────────────────────────
@@ -203,7 +203,7 @@ class Controllers:
             leader = await self._new_search(self._evidence).run()
             await self.discovery.compare_addresses()
             if self._route is Route.INDIRECT:
-                self._lost = _NO_LEADER  # An earlier epoch is acceptable.
+                self._lost_leader = _NO_LEADER  # An earlier epoch is acceptable.
             # Another response may have named a later leader in the meantime.
             if leader.epoch >= self._latest_epoch:
                 self.leader = leader
@@ -216,7 +216,7 @@ class Controllers:
             self.discovery,
             evidence,
             after_epoch=self._after_epoch if stalled is None else lambda _: stalled.epoch,
-            last_epoch=self._lost.epoch,
+            last_epoch=self._lost_leader.epoch,
             stalled_address=None if stalled is None else stalled.address,
         )
 
@@ -227,9 +227,9 @@ class Controllers:
         # If only the connection broke, the lost leader may still lead in the same epoch. It may
         # also be reachable at an address that it does not advertise.
         responder_id = self.connections.responder_at(address)
-        if address == self._lost.address or responder_id == self._lost.node_id:
-            return Epoch(self._lost.epoch - 1)
-        return self._lost.epoch
+        if address == self._lost_leader.address or responder_id == self._lost_leader.node_id:
+            return Epoch(self._lost_leader.epoch - 1)
+        return self._lost_leader.epoch
 
     def _cancel_search(self) -> None:
         if self._search is not None:

@@ -55,12 +55,12 @@ class Discovery:
         self._guard = guard
         self._on_foreign = on_foreign
         self._outdated = asyncio.Event()
-        self._refreshing: asyncio.Task[None] | None = None
+        self._refresh_task: asyncio.Task[None] | None = None
 
     def stop(self) -> None:
         """Cancel the background refresh."""
-        if self._refreshing is not None:
-            self._refreshing.cancel()
+        if self._refresh_task is not None:
+            self._refresh_task.cancel()
 
     # ── The cluster ───────────────────────────────────────────────────────────────────────────
 
@@ -78,15 +78,15 @@ class Discovery:
         if not self._guard.identity.matches(identity):
             raise self._on_other_cluster(node, identity)
         self._guard.on_own_cluster(node.address, identity)
-        if self._refreshing is None and self._connections.route is Route.INDIRECT:
-            self._refreshing = asyncio.create_task(self.keep_refreshing(), name="refresh voters")
+        if self._refresh_task is None and self._connections.route is Route.INDIRECT:
+            self._refresh_task = asyncio.create_task(self.keep_refreshing(), name="refresh voters")
 
     def on_failure(self, node: Node, error: KlammError) -> KlammError:
         """Record that a call failed with `error`. Returns the error to raise to its caller."""
         if isinstance(error, IdentityMismatchError):
             return self._on_other_cluster(node, error.actual)
         self._guard.on_call_failed(node.address)
-        self._connections.seen.failed(node.address, status.problem(error))
+        self._connections.observations.record_failure(node.address, status.problem(error))
         return error
 
     def check_not_replaced(self) -> None:
@@ -119,7 +119,7 @@ class Discovery:
         """Avoid an address where another cluster responded. Returns the error for the call."""
         self._guard.on_other_cluster(node.address, identity)
         problem = f"belongs to {identity}, not to {self._guard.identity}"
-        self._connections.seen.failed(node.address, problem)
+        self._connections.observations.record_failure(node.address, problem)
         self._on_foreign(node.address)
         if self._connections.route is Route.DIRECT:
             self._connections.on_wrong_node(node.address)
@@ -181,7 +181,7 @@ class Discovery:
             for address in self._connections.addresses
         )
         await asyncio.gather(*queries)
-        return self._connections.seen.status()
+        return self._connections.observations.status()
 
     async def _find_controller(
         self, node: Node, request: pb.FindControllerRequest, timeout_ms: int
@@ -197,7 +197,7 @@ class Discovery:
             return None
         except UnreachableError:
             return None
-        self._connections.seen.responded(node.address, response)
+        self._connections.observations.record_response(node.address, response)
         return response
 
     # ── The voters ────────────────────────────────────────────────────────────────────────────

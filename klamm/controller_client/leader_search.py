@@ -85,7 +85,7 @@ class LeaderSearch:
         self._after_epoch = after_epoch
         self._last_epoch = last_epoch
         self._stalled_address = stalled_address
-        self._tried: dict[str, Node] = {}
+        self._previous_connections: dict[str, Node] = {}
         """For each address, the established connection that the previous request used."""
         self._failed: set[str] = set()
         """The addresses at which a request of this search has failed."""
@@ -144,8 +144,8 @@ class LeaderSearch:
         return await _until_found(partial(self._query, address))
 
     async def _query(self, address: str) -> Leader | None:
-        if address in self._tried:
-            self._connections.try_new_connection(self._tried.pop(address))
+        if address in self._previous_connections:
+            self._connections.try_new_connection(self._previous_connections.pop(address))
         if address not in self._connections.addresses:
             return None
         node = self._connections.node(address)
@@ -154,7 +154,7 @@ class LeaderSearch:
         response = await self._discovery.query_leader(node, after_epoch)
         # Keep a connection that is still being established over a slow link.
         if was_connected or response is not None:
-            self._tried[address] = node
+            self._previous_connections[address] = node
         if response is None:
             self._failed.add(address)
             # Until all have failed, a TLS error may be left over from an earlier search.

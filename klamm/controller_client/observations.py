@@ -19,14 +19,14 @@ class Observations:
         failure."""
         self._failures: dict[str, str] = {}
 
-    def responded(self, address: str, response: FindControllerResponse) -> None:
+    def record_response(self, address: str, response: FindControllerResponse) -> None:
         self._failures.pop(address, None)
         responses = self._responses.setdefault(address, {})
         if len(responses) > RESPONDERS_MAX:
             responses.clear()
         responses[response.header.responder_id] = response
 
-    def failed(self, address: str, problem: str) -> None:
+    def record_failure(self, address: str, problem: str) -> None:
         """`problem` is a phrase such as "connection refused"."""
         self._responses.pop(address, None)
         self._failures[address] = problem
@@ -42,13 +42,13 @@ class Observations:
     def describe(self, addresses: Iterable[str]) -> str:
         """Describe what was seen at these addresses. If no controller knows a leader, the text ends
         with their reason, which tells the user what to do."""
-        parts = [f"{address}: {self.at(address)}" for address in addresses]
+        parts = [f"{address}: {self.describe_address(address)}" for address in addresses]
         status = self.status()
         if status.state in (QuorumState.NO_MAJORITY, QuorumState.NO_LEADER) and status.explainer:
             parts.append(wording.problem(status))
         return "; ".join(parts)
 
-    def at(self, address: str) -> str:
+    def describe_address(self, address: str) -> str:
         """What was seen at one address, as a phrase."""
         responses = self._responses.get(address, {})
         described = ", ".join(_describe(responses[node_id]) for node_id in sorted(responses))

@@ -41,8 +41,10 @@ async def take_survey(
 
     known = controllers.connections.addresses
     queries = (
-        _describe_controller(controllers, controllers.connections.node(at), request, timeout_ms)
-        for at in known
+        _describe_controller(
+            controllers, controllers.connections.node(address), request, timeout_ms
+        )
+        for address in known
     )
     results = dict(zip(known, await asyncio.gather(*queries), strict=True))
     for _ in range(DISCOVERY_ROUNDS):
@@ -53,9 +55,13 @@ async def take_survey(
         )
     views = [view for view in results.values() if view is not None]
     failures = {
-        at: controllers.connections.seen.at(at) for at, view in results.items() if view is None
+        address: controllers.connections.observations.describe_address(address)
+        for address, view in results.items()
+        if view is None
     }
-    return Survey(tuple(views), failures, await _forwarded(controllers, views, timeout_ms))
+    return Survey(
+        tuple(views), failures, await _fetch_forwarded_description(controllers, views, timeout_ms)
+    )
 
 
 async def _describe_controller(
@@ -87,7 +93,7 @@ def _missing_addresses(views: list[OwnView]) -> set[str]:
     }
 
 
-async def _forwarded(
+async def _fetch_forwarded_description(
     controllers: Controllers, views: list[OwnView], timeout_ms: int
 ) -> DescribeQuorumResponse | None:
     """Ask a standby for the description of a confirmed leader that has not responded itself."""

@@ -132,10 +132,10 @@ class Fault:
                 )
         if self.api is not None:
             check_known("api", self.api, _APIS)
-            named = selectors(_APIS[self.api])
+            api_selectors = selectors(_APIS[self.api])
             for name in SELECTORS:
-                if getattr(self, name) is not None and name not in named:
-                    valid = ", ".join(sorted(named)) or "none"
+                if getattr(self, name) is not None and name not in api_selectors:
+                    valid = ", ".join(sorted(api_selectors)) or "none"
                     raise InvalidFaultError(
                         name, f"does not apply to {self.api} requests; valid selectors: {valid}"
                     )
@@ -146,8 +146,8 @@ class Fault:
         check_known("then", self.then, (*OUTCOMES, *_ERRORS))
         if self.when is not None:
             if not self.affects_consumers:
-                having = ", ".join(map(repr, (*GROUP_OUTCOMES, *APPLICATION_OUTCOMES)))
-                raise InvalidFaultError("when", f"applies only to {having}")
+                outcomes = ", ".join(map(repr, (*GROUP_OUTCOMES, *APPLICATION_OUTCOMES)))
+                raise InvalidFaultError("when", f"applies only to {outcomes}")
             check_known("when", self.when, (BEFORE, AFTER))
         if self.then in ODD_RECORDS and self.api != "Produce":
             raise InvalidFaultError("api", f"must be Produce for {self.then!r}")
@@ -235,8 +235,8 @@ def check_known(field: str, value: object, known: Collection[object]) -> None:
         InvalidFaultError: `value` is not one of `known`.
     """
     if value not in known:
-        there_are = ", ".join(map(str, known)) or "none"
-        raise InvalidFaultError(field, f"unknown value {value}; choose from {there_are}")
+        choices = ", ".join(map(str, known)) or "none"
+        raise InvalidFaultError(field, f"unknown value {value}; choose from {choices}")
 
 
 def _check_number(field: str, value: object, low: int, high: int) -> None:

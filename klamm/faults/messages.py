@@ -98,7 +98,7 @@ class Rebalance:
     answered."""
 
 
-MOMENT_S = 0.05
+CLIENT_REACTION_S = 0.05
 """Enough time for a client to receive a response and start acting on it."""
 
 

@@ -144,23 +144,23 @@ class AclFilter(NamedTuple):
     permission: Permission = Permission.ANY
 
 
-def matches_filter(entry: AccessControlEntry, which: AclFilter) -> bool:
+def matches_filter(entry: AccessControlEntry, acl_filter: AclFilter) -> bool:
     """Whether the filter selects this ACL."""
     return (
-        which.resource_type in (AclResourceType.ANY, entry.resource_type)
-        and _matches_pattern(entry, which)
-        and which.principal in (None, entry.principal)
-        and which.host in (None, entry.host)
-        and which.operation in (AclOperation.ANY, entry.operation)
-        and which.permission in (Permission.ANY, entry.permission)
+        acl_filter.resource_type in (AclResourceType.ANY, entry.resource_type)
+        and _matches_pattern(entry, acl_filter)
+        and acl_filter.principal in (None, entry.principal)
+        and acl_filter.host in (None, entry.host)
+        and acl_filter.operation in (AclOperation.ANY, entry.operation)
+        and acl_filter.permission in (Permission.ANY, entry.permission)
     )
 
 
-def _matches_pattern(entry: AccessControlEntry, which: AclFilter) -> bool:
-    name = which.resource_name
-    if which.pattern_type is PatternType.MATCH and name is not None:
+def _matches_pattern(entry: AccessControlEntry, acl_filter: AclFilter) -> bool:
+    name = acl_filter.resource_name
+    if acl_filter.pattern_type is PatternType.MATCH and name is not None:
         if entry.pattern_type is PatternType.PREFIXED:
             return name.startswith(entry.resource_name)
         return entry.resource_name in (name, "*")
-    is_pattern = which.pattern_type in (PatternType.ANY, PatternType.MATCH, entry.pattern_type)
+    is_pattern = acl_filter.pattern_type in (PatternType.ANY, PatternType.MATCH, entry.pattern_type)
     return is_pattern and name in (None, entry.resource_name)

@@ -77,20 +77,20 @@ def read_data(data: bytes, name: str = "") -> Backup:
         CorruptSnapshotError, CorruptBatchError, UnknownRecordError: It is damaged.
     """
     origin = _origin(data)
-    named = parse_name(name)
-    end = named if origin is None else origin.end
+    end_in_name = parse_name(name)
+    end = end_in_name if origin is None else origin.end
     if end is None:
         raise CorruptSnapshotError(
             "its header has no origin, and its name is not OFFSET-EPOCH.checkpoint"
         )
-    if named not in (None, end):
+    if end_in_name not in (None, end):
         raise CorruptSnapshotError(
-            f"its name says {_format_end(named)}, but its header says {_format_end(end)}"
+            f"its name says {_format_end(end_in_name)}, but its header says {_format_end(end)}"
         )
     reader = SnapshotReader(end)
     count = 0
     for header, batch in iter_batches(data):
-        reader.take(batch)
+        reader.add_batch(batch)
         count = header.next_offset
         if header.leader_epoch != end.epoch:
             raise CorruptSnapshotError(

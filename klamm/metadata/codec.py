@@ -77,17 +77,17 @@ def encode(records: tuple[MetadataRecord, ...], cause: Cause) -> tuple[NewRecord
     headers = _headers_of(cause.principal, cause.request)
     if cause.request_id:
         headers = (*headers, (REQUEST_ID_HEADER, cause.request_id.encode()))
-    first = NewRecord(_serialized(records[0]), None, headers)
+    first = NewRecord(_serialize(records[0]), None, headers)
     if len(records) == 1:
         return (first,)
-    return (first, *(NewRecord(_serialized(record)) for record in records[1:]))
+    return (first, *(NewRecord(_serialize(record)) for record in records[1:]))
 
 
 def _headers_of(principal: str, request: str) -> tuple[Header, ...]:
     return (PRINCIPAL_HEADER, principal.encode()), (REQUEST_HEADER, request.encode())
 
 
-def _serialized(record: MetadataRecord) -> bytes:
+def _serialize(record: MetadataRecord) -> bytes:
     return to_proto(record).SerializeToString(deterministic=True)
 
 

@@ -209,7 +209,7 @@ class MetadataDelta:
     # ── topics ───────────────────────────────────────────────────────────────────────────────
 
     def _add_topic(self, record: TopicRecord, offset: Offset) -> None:
-        assert self._named(record.name) is None, f"topic {record.name} exists already"
+        assert self._topic_id_of(record.name) is None, f"topic {record.name} exists already"
         assert not self._is_known(record.topic_id), f"topic id {record.topic_id} exists already"
         self.topics_changed[record.topic_id] = TopicImage(
             topic_id=record.topic_id, name=record.name
@@ -256,7 +256,7 @@ class MetadataDelta:
         changed = topic_id in self.topics_changed or topic_id in self.topics_removed
         return changed or topic_id in self.image.topics.by_id
 
-    def _named(self, name: str) -> TopicId | None:
+    def _topic_id_of(self, name: str) -> TopicId | None:
         if name in self._names:
             return self._names[name]
         topic_id = self.image.topics.by_name.get(name)
@@ -266,12 +266,14 @@ class MetadataDelta:
         if not self.topics_changed and not self.topics_removed:
             return self.image.topics
         before = self.image.topics
-        gone = [topic_id for topic_id in self.topics_removed if topic_id in before.by_id]
-        by_id = before.by_id.update(self.topics_changed, gone)
+        removed_ids = [topic_id for topic_id in self.topics_removed if topic_id in before.by_id]
+        by_id = before.by_id.update(self.topics_changed, removed_ids)
         by_name = before.by_name
-        if gone or len(by_id) > len(by_name):
+        if removed_ids or len(by_id) > len(by_name):
             names = {topic.name: topic_id for topic_id, topic in self.topics_changed.items()}
-            by_name = by_name.update(names, [self.topics_removed[each].name for each in gone])
+            by_name = by_name.update(
+                names, [self.topics_removed[each].name for each in removed_ids]
+            )
         return TopicsImage(by_id, by_name)
 
     # ── configs and the rest ─────────────────────────────────────────────────────────────────
@@ -336,7 +338,7 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
     """
     leader = partition.leader
     leader_epoch = partition.leader_epoch
-    last = NO_NODE
+    last_known_leader = NO_NODE
     if change.leader is not None:
         leader = change.leader
         leader_epoch = Epoch(leader_epoch + 1)
@@ -347,7 +349,9 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
     elif leader != NO_NODE and leader not in partition.isr and leader not in partition.elr:
         recovery_epoch = NO_EPOCH
     if leader == NO_NODE:
-        last = partition.last_known_leader if partition.leader == NO_NODE else partition.leader
+        last_known_leader = (
+            partition.last_known_leader if partition.leader == NO_NODE else partition.leader
+        )
         recovery = partition.recovery if change.recovery is None else change.recovery
     return PartitionImage(  # Keyword arguments would take twice as long.
         partition.partition,
@@ -357,7 +361,7 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
         leader_epoch,
         partition.partition_epoch + 1,
         partition.elr if change.elr is None else change.elr,
-        last,
+        last_known_leader,
         leader_epoch if change.unclean else partition.unclean_epoch,
         partition.lost if change.lost is None else change.lost,
         partition.adding if change.adding is None else change.adding,

@@ -15,17 +15,17 @@ METADATA_VERSION = "metadata.version"
 METADATA_VERSION_MIN = 24
 """The lowest level that this version supports."""
 
-METADATA_VERSION_LEVEL = 24
+METADATA_VERSION_MAX = 24
 """The highest level that this version supports, and the initial one of a new cluster."""
 
 TRANSACTION_VERSION = "transaction.version"
-TRANSACTION_VERSION_LEVEL = 2
+TRANSACTION_VERSION_MAX = 2
 """With level 2, each transaction increments the producer epoch (KIP-890). Clients read this
 level."""
 
-KNOWN = {
-    METADATA_VERSION: METADATA_VERSION_LEVEL,
-    TRANSACTION_VERSION: TRANSACTION_VERSION_LEVEL,
+MAX_LEVELS = {
+    METADATA_VERSION: METADATA_VERSION_MAX,
+    TRANSACTION_VERSION: TRANSACTION_VERSION_MAX,
 }
 
 ALWAYS_ON = {
@@ -37,7 +37,7 @@ ALWAYS_ON = {
 """Kafka's features for behaviour that Klamm always has, at Kafka's levels. Clients are told that
 they are finalized. Nothing depends on them, so they appear in neither the log nor registrations."""
 
-_LOWEST = {METADATA_VERSION: METADATA_VERSION_MIN}
+_MIN_LEVELS = {METADATA_VERSION: METADATA_VERSION_MIN}
 """The lowest level is 1 for all other features."""
 
 RELEASES = {24: "4.0-IV2"}
@@ -59,7 +59,10 @@ Supported = tuple[SupportedFeature, ...]
 def supported() -> Supported:
     """The features that this version supports, by name. One of them is the data format, so that
     nodes of different formats do not form a cluster."""
-    known = (SupportedFeature(name, _LOWEST.get(name, 1), most) for name, most in KNOWN.items())
+    known = (
+        SupportedFeature(name, _MIN_LEVELS.get(name, 1), level)
+        for name, level in MAX_LEVELS.items()
+    )
     return tuple(sorted((SupportedFeature(FORMAT_KEY, FORMAT, FORMAT), *known)))
 
 

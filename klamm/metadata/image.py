@@ -137,9 +137,9 @@ class MetadataImage:
 
     def config(self, resource_type: ResourceType, name: str) -> Map[str, str]:
         """Return the configs set on this resource, without defaults."""
-        return self.configs.get((resource_type, name), NOTHING_SET)
+        return self.configs.get((resource_type, name), EMPTY_CONFIG)
 
 
-NOTHING_SET: Map[str, str] = Map()
+EMPTY_CONFIG: Map[str, str] = Map()
 
 EMPTY = MetadataImage()

@@ -45,9 +45,9 @@ class MetadataLoader:
         self.last_timestamp_ms = 0
         """Timestamp of the last included record, by the leader's clock."""
         self._publishers = tuple(publishers)
-        self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
+        self._waiters: list[tuple[int, int, asyncio.Future[None]]] = []
         self._cancelled_count = 0
-        """Upper bound for the entries of `_waiting` that are no longer needed."""
+        """Upper bound for the entries of `_waiters` that are no longer needed."""
         self._order = itertools.count()
 
     @property
@@ -114,14 +114,14 @@ class MetadataLoader:
         reader = SnapshotReader(snapshot_id)
         time_slices = TimeSlices()
         for batch in batches:
-            reader.take(batch)
+            reader.add_batch(batch)
             await time_slices.wait()
         await self.adopt(reader)
 
     async def adopt(self, reader: SnapshotReader) -> None:
         """As `load_snapshot`, for a snapshot that was read already."""
         # In a thread, because it takes a second for 100,000 topics. Images are immutable.
-        delta, image = await asyncio.to_thread(_change_to, self.image, reader)
+        delta, image = await asyncio.to_thread(_delta_to_snapshot, self.image, reader)
         assert delta.image is self.image, "batches were loaded beside a snapshot"
         self.last_timestamp_ms = reader.last_timestamp_ms
         self.loaded_bytes_at_snapshot = self.loaded_bytes
@@ -130,8 +130,8 @@ class MetadataLoader:
 
     def wake(self) -> None:
         """Wake the callers of `wait_for` whose offset has been reached."""
-        while self._waiting and self._waiting[0][0] <= self.end.offset:
-            future = heapq.heappop(self._waiting)[2]
+        while self._waiters and self._waiters[0][0] <= self.end.offset:
+            future = heapq.heappop(self._waiters)[2]
             if not future.done():
                 future.set_result(None)
 
@@ -144,7 +144,7 @@ class MetadataLoader:
         if self.end.offset >= offset:
             return
         future = asyncio.get_running_loop().create_future()
-        heapq.heappush(self._waiting, (offset, next(self._order), future))
+        heapq.heappush(self._waiters, (offset, next(self._order), future))
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
                 await future
@@ -156,9 +156,9 @@ class MetadataLoader:
     def _remove_cancelled(self) -> None:
         """Remove cancelled entries once they make up half of the list. Otherwise entries for an
         offset that is never reached would stay forever."""
-        if 2 * self._cancelled_count > len(self._waiting):
-            self._waiting = [waiter for waiter in self._waiting if not waiter[2].done()]
-            heapq.heapify(self._waiting)
+        if 2 * self._cancelled_count > len(self._waiters):
+            self._waiters = [waiter for waiter in self._waiters if not waiter[2].done()]
+            heapq.heapify(self._waiters)
             self._cancelled_count = 0
 
     def _publish(self, delta: MetadataDelta, image: MetadataImage) -> None:
@@ -178,7 +178,7 @@ class MetadataLoader:
         self.wake()
 
 
-def _change_to(
+def _delta_to_snapshot(
     before: MetadataImage, reader: SnapshotReader
 ) -> tuple[MetadataDelta, MetadataImage]:
     """The delta from an image to a snapshot, and the image after it."""

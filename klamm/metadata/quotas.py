@@ -75,7 +75,7 @@ def limit_of(quotas: Quotas, key: str, client: Client) -> Limit | None:
     user, client_id = client
     of_user = Client(user, "")
     of_client = Client("", client_id)
-    for whose, shared_by in (
+    for quota_entity, shared_by in (
         (entity(user=user, client_id=client_id), client),
         (entity(user=user, client_id=DEFAULT), client),
         (entity(user=user), of_user),
@@ -85,7 +85,7 @@ def limit_of(quotas: Quotas, key: str, client: Client) -> Limit | None:
         (entity(client_id=client_id), of_client),
         (entity(client_id=DEFAULT), of_client),
     ):
-        value = quotas.get(whose, {}).get(key)
+        value = quotas.get(quota_entity, {}).get(key)
         if value is not None:
             return Limit(value, shared_by)
     return None

@@ -149,7 +149,7 @@ class PartitionImage(NamedTuple):
     """
 
     @property
-    def moves(self) -> bool:
+    def is_reassigning(self) -> bool:
         return bool(self.adding or self.removing)
 
     @property
@@ -162,7 +162,7 @@ class PartitionImage(NamedTuple):
         return self.leader == NO_NODE and self.unclean_epoch == self.leader_epoch
 
     @property
-    def joining(self) -> tuple[NodeId, ...]:
+    def adding_to_target(self) -> tuple[NodeId, ...]:
         """Replicas that are being added and will stay."""
         return tuple(node_id for node_id in self.adding if node_id not in self.removing)
 

@@ -54,14 +54,14 @@ def image_batches(
     """Yield batches, each with the offset after it. An empty batch is a point where the caller may
     pause."""
     epoch = image.provenance.epoch
-    waiting: list[NewRecord] = []
+    pending: list[NewRecord] = []
     size_bytes = 0
-    at = base_offset
+    offset = base_offset
 
     def batch() -> bytes:
         return build_batch(
-            waiting,
-            base_offset=at,
+            pending,
+            base_offset=offset,
             leader_epoch=epoch,
             timestamp_ms=timestamp_ms,
             base_sequence=epoch,
@@ -69,18 +69,18 @@ def image_batches(
 
     for record in records(image):
         value = to_proto(record).SerializeToString(deterministic=True)
-        waiting.append(NewRecord(value=value))
+        pending.append(NewRecord(value=value))
         size_bytes += len(value)
-        if size_bytes < BATCH_BYTES and len(waiting) < BATCH_RECORDS_MAX:
-            yield b"", at
+        if size_bytes < BATCH_BYTES and len(pending) < BATCH_RECORDS_MAX:
+            yield b"", offset
             continue
         data = batch()
-        at = Offset(at + len(waiting))
-        waiting = []
+        offset = Offset(offset + len(pending))
+        pending = []
         size_bytes = 0
-        yield data, at
-    if waiting:
-        yield batch(), Offset(at + len(waiting))
+        yield data, offset
+    if pending:
+        yield batch(), Offset(offset + len(pending))
 
 
 class SnapshotReader:
@@ -93,10 +93,10 @@ class SnapshotReader:
         """Known after the first batch."""
         self._id = snapshot_id
         self._delta = MetadataDelta(EMPTY)
-        self._at = Offset(0)
+        self._next_offset = Offset(0)
         self._complete = False
 
-    def take(self, batch: memoryview) -> None:
+    def add_batch(self, batch: memoryview) -> None:
         """Read the next batch.
 
         Raises:
@@ -105,7 +105,7 @@ class SnapshotReader:
                 snapshot has another data format.
         """
         try:
-            self._take(batch)
+            self._add_batch(batch)
         except (CorruptBatchError, DecodeError) as error:
             name = format_name(self._id)
             raise CorruptSnapshotError(f"{name} is not a valid snapshot: {error}") from error
@@ -120,37 +120,37 @@ class SnapshotReader:
             raise CorruptSnapshotError(f"{format_name(self._id)} has no footer")
         return self._delta.apply(self._id)
 
-    def _take(self, batch: memoryview) -> None:
+    def _add_batch(self, batch: memoryview) -> None:
         header = peek_header(batch)
-        at = self._at
+        offset = self._next_offset
         if header.size_bytes != len(batch):
             raise CorruptBatchError(
                 f"got only {len(batch)} bytes of a {header.size_bytes}-byte batch"
             )
         if self._complete:
             raise CorruptBatchError("there is a batch after the footer")
-        if header.base_offset != at:
-            raise CorruptBatchError(f"got offset {header.base_offset}, expected {at}")
+        if header.base_offset != offset:
+            raise CorruptBatchError(f"got offset {header.base_offset}, expected {offset}")
         if not verify_checksum(batch) or not is_epoch_intact(header):
-            raise CorruptBatchError(f"the batch at offset {at} has an invalid checksum")
+            raise CorruptBatchError(f"the batch at offset {offset} has an invalid checksum")
         if header.is_control:
-            self._take_control(batch)
-        elif at == 0:
+            self._add_control_batch(batch)
+        elif offset == 0:
             raise CorruptBatchError("a snapshot must begin with a header")
         else:
             # These batches are not compressed.
             for record in read_records(batch, limit=len(batch)):
                 replay_record(self._delta, record)
-        self._at = Offset(header.next_offset)
+        self._next_offset = Offset(header.next_offset)
 
-    def _take_control(self, batch: memoryview) -> None:
+    def _add_control_batch(self, batch: memoryview) -> None:
         records = read_records(batch, limit=len(batch))
         if not records:
             raise CorruptBatchError("a control batch has no records")
         check_controls(batch, SNAPSHOT_CONTROL_TYPES)
         first = records[0]
         kind = control_type(records[0].key)
-        if (kind == ControlType.SNAPSHOT_HEADER) != (self._at == 0):
+        if (kind == ControlType.SNAPSHOT_HEADER) != (self._next_offset == 0):
             raise CorruptBatchError("a snapshot must begin with a header")
         if kind == ControlType.SNAPSHOT_HEADER:
             header = pb.SnapshotHeaderRecord.FromString(first.value or b"")
@@ -212,7 +212,7 @@ def read_header(first_batch: bytes | memoryview) -> pb.SnapshotHeaderRecord:
         raise CorruptBatchError("the file is empty or too short")
     reader = SnapshotReader(OffsetAndEpoch(Epoch(0), Offset(0)))
     size = peek_header(first_batch).size_bytes
-    reader.take(memoryview(first_batch)[:size])
+    reader.add_batch(memoryview(first_batch)[:size])
     if reader.header is None:
         raise CorruptSnapshotError("a snapshot must begin with a header")
     return reader.header

@@ -43,31 +43,31 @@ class ListeningSocket(socket.socket):
     more per error a second later. That added up to thousands of errors within ten seconds.
     """
 
-    _again_s = 0.0
+    _retry_at_s = 0.0
 
     def accept(self) -> tuple[socket.socket, Any]:
-        if time.monotonic() < self._again_s:
+        if time.monotonic() < self._retry_at_s:
             raise BlockingIOError  # As if there were no more connections.
         try:
             return super().accept()
         except OSError as error:
             if lacks_descriptor(error):
-                self._again_s = time.monotonic() + PAUSE_S
+                self._retry_at_s = time.monotonic() + PAUSE_S
             raise
 
 
 async def accept(
-    make: Callable[[], asyncio.BaseProtocol], sock: ListeningSocket, backlog: int
+    protocol_factory: Callable[[], asyncio.BaseProtocol], sock: ListeningSocket, backlog: int
 ) -> asyncio.Server:
     """Start to accept connections.
 
     Args:
-        make: Creates the protocol of a connection, which has to check `uses_reserve`.
+        protocol_factory: Creates the protocol of a connection, which has to check `uses_reserve`.
         sock: A listening socket.
         backlog: How many connections the kernel queues until they are accepted.
     """
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(make, sock=sock, backlog=ACCEPT_BATCH_MAX)
+    server = await loop.create_server(protocol_factory, sock=sock, backlog=ACCEPT_BATCH_MAX)
     sock.listen(backlog)
     return server
 

@@ -35,7 +35,7 @@ NAMES_MAX = 1_024
 
 
 @dataclass(slots=True)
-class _Name:
+class _LookupState:
     lookup: Future[frozenset[str]] | None = None
     """The latest one."""
     began_s: float = 0.0
@@ -72,22 +72,22 @@ async def connect(host: str, attempt: Callable[[], Awaitable[Connection]]) -> Co
     """Return the result of `attempt`, which connects to `host`. The attempt is restarted if the
     name moves in the meantime, because an abandoned address may not even refuse connections."""
     while is_host_name(host):
-        limit = asyncio.timeout(None)
-        watch = asyncio.create_task(_expire_when_moved(host, limit))
+        timeout = asyncio.timeout(None)
+        watch = asyncio.create_task(_expire_when_moved(host, timeout))
         try:
-            async with limit:
+            async with timeout:
                 return await attempt()
         except TimeoutError:
-            if not limit.expired():
+            if not timeout.expired():
                 raise
         finally:
             watch.cancel()
     return await attempt()
 
 
-async def _expire_when_moved(host: str, limit: asyncio.Timeout) -> None:
+async def _expire_when_moved(host: str, timeout: asyncio.Timeout) -> None:
     await wait_address_change(host)
-    limit.reschedule(0)
+    timeout.reschedule(0)
 
 
 def is_host_name(host: str) -> bool:
@@ -101,30 +101,30 @@ def is_host_name(host: str) -> bool:
 
 
 @lru_cache(NAMES_MAX)
-def _name(host: str) -> _Name:
-    return _Name()
+def _lookup_state(host: str) -> _LookupState:
+    return _LookupState()
 
 
 async def _look_up(host: str) -> frozenset[str]:
     """The IP addresses of `host`; none if it does not resolve."""
-    name = _name(host)
+    state = _lookup_state(host)
     now_s = time.monotonic()
-    if name.lookup is None or (name.lookup.done() and now_s - name.began_s > INTERVAL_S / 2):
-        name.lookup = lookups.in_thread(partial(_resolve, host))
-        name.began_s = now_s
-    return await asyncio.shield(asyncio.wrap_future(name.lookup))
+    if state.lookup is None or (state.lookup.done() and now_s - state.began_s > INTERVAL_S / 2):
+        state.lookup = lookups.in_thread(partial(_resolve, host))
+        state.began_s = now_s
+    return await asyncio.shield(asyncio.wrap_future(state.lookup))
 
 
 def _resolve(host: str) -> frozenset[str]:
-    name = _name(host)
+    state = _lookup_state(host)
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
-        name.failures += 1
-        if name.failures == FAILURES_BEFORE_WARNING:
+        state.failures += 1
+        if state.failures == FAILURES_BEFORE_WARNING:
             _log.warning("the host name of another node does not resolve", host=host, error=error)
         return frozenset()
-    if name.failures >= FAILURES_BEFORE_WARNING:
+    if state.failures >= FAILURES_BEFORE_WARNING:
         _log.info("the host name of another node resolves again", host=host)
-    name.failures = 0
+    state.failures = 0
     return frozenset(str(info[4][0]) for info in found)

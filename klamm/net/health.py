@@ -69,7 +69,7 @@ class HealthServer:
         self._server: asyncio.Server | None = None
         self._connections = UnauthenticatedConnections(CONNECTIONS_MAX)
         self._scrapes = asyncio.Semaphore(SCRAPES_MAX)
-        self._formatting = asyncio.Lock()
+        self._format_lock = asyncio.Lock()
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Start listening, and return the port. Without `tls`, the server uses plain text.
@@ -162,7 +162,7 @@ class HealthServer:
         if self._scrapes.locked():
             return _Response("503 Service Unavailable", b"too many requests for metrics\n")
         # Use one thread at a time, because the others flush the log.
-        async with self._scrapes, self._formatting:
+        async with self._scrapes, self._format_lock:
             text = await asyncio.to_thread(self._pages.metrics())
         return _Response("200 OK", text, self._pages.metrics_content_type)
 

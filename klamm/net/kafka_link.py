@@ -41,7 +41,7 @@ class KafkaLink(asyncio.BufferedProtocol):
         self._frame: memoryview | None = None
         """None while the size is being read."""
         self._filled = 0
-        self._following: asyncio.Task[None] | None = None
+        self._dns_watch: asyncio.Task[None] | None = None
 
     @classmethod
     async def connect(
@@ -74,7 +74,7 @@ class KafkaLink(asyncio.BufferedProtocol):
                     host,
                     lambda: loop.create_connection(lambda: cls(client_id), host, port, ssl=context),
                 )
-                link.follow(host)
+                link.watch_dns(host)
                 if security.login is not None:
                     try:
                         await link.authenticate(security.login, timeout_ms)
@@ -87,14 +87,14 @@ class KafkaLink(asyncio.BufferedProtocol):
             ) from error
         return link
 
-    def follow(self, host: str) -> None:
+    def watch_dns(self, host: str) -> None:
         """Close the connection as soon as `host` resolves without its IP address."""
         if self._transport is None or self._transport.is_closing():
             return
         peer = self._transport.get_extra_info("peername")
         if peer and dns_watch.is_host_name(host):
-            self._following = asyncio.create_task(dns_watch.wait_address_change(host, peer[0]))
-            self._following.add_done_callback(lambda _: self.close())
+            self._dns_watch = asyncio.create_task(dns_watch.wait_address_change(host, peer[0]))
+            self._dns_watch.add_done_callback(lambda _: self.close())
 
     async def send(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
         """Send a request, and wait for its response.
@@ -158,8 +158,8 @@ class KafkaLink(asyncio.BufferedProtocol):
                 raise PermissionError(f"{login.user} could not log in: {response.error_message}")
             return response.auth_bytes
 
-        chosen = SaslHandshakeRequest(mechanism=login.mechanism)
-        response = await self.send(1, chosen, timeout_ms)
+        handshake = SaslHandshakeRequest(mechanism=login.mechanism)
+        response = await self.send(1, handshake, timeout_ms)
         if response.error_code:
             offered = ", ".join(response.mechanisms) or "the listener does not accept passwords"
             raise PermissionError(
@@ -203,8 +203,8 @@ class KafkaLink(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._fail(ConnectionResetError("the broker closed the connection"))
-        if self._following is not None:
-            self._following.cancel()
+        if self._dns_watch is not None:
+            self._dns_watch.cancel()
         # A TLS transport still refers to this object. In a reference cycle, its large buffers would
         # wait for a full garbage collection, which may take hours.
         self._transport = None

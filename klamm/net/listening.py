@@ -21,7 +21,7 @@ SYSTEM_SIZE = -1
 """Keep the system's default size of a socket's buffer."""
 
 
-async def listening(
+async def open_sockets(
     listener: Listener,
     *,
     backlog: int,
@@ -35,52 +35,52 @@ async def listening(
     Raises:
         StartError: The host is unknown, or the port is in use or not permitted.
     """
-    made: list[ListeningSocket] = []
+    sockets: list[ListeningSocket] = []
     port = listener.port
-    missing: OSError | None = None
+    unavailable_error: OSError | None = None
     try:
         for family, address in await _addresses(listener):
             try:
-                made.append(_bind(family, address, port, send_bytes, receive_bytes))
+                sockets.append(_bind(family, address, port, send_bytes, receive_bytes))
             except OSError as error:
                 if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                     raise
                 # In containers localhost often resolves to ::1, too, although there is no IPv6.
-                missing = error
+                unavailable_error = error
                 continue
-            made[-1].listen(backlog)
-            port = made[-1].getsockname()[1]
-        if not made and missing is not None:
-            raise missing
+            sockets[-1].listen(backlog)
+            port = sockets[-1].getsockname()[1]
+        if not sockets and unavailable_error is not None:
+            raise unavailable_error
     except OSError as error:
-        for socket_ in made:
+        for socket_ in sockets:
             socket_.close()
         raise StartError(_explain(listener, error)) from error
-    return made
+    return sockets
 
 
 async def check(listener: Listener) -> None:
     """Check whether a listener's address can be used, for a server that opens its sockets itself.
 
     Raises:
-        StartError: As `listening`.
+        StartError: As `open_sockets`.
     """
-    for socket_ in await listening(listener, backlog=1):
+    for socket_ in await open_sockets(listener, backlog=1):
         socket_.close()
 
 
 def warn_of_plain_text(listeners: Iterable[Listener]) -> None:
     """Log a warning if listeners without TLS can be reached from other machines."""
-    open_ = [
+    exposed = [
         f"{listener.name} on {format_address(listener.host or '*', listener.port)}"
         for listener in listeners
         if not listener.security_protocol.endswith("SSL") and not is_loopback(listener.host)
     ]
-    if open_:
+    if exposed:
         _log.warning(
             "listening without TLS: anyone who can reach these ports can read the traffic. Use "
             "the protocol SSL or SASL_SSL, or listen on localhost",
-            listeners=", ".join(open_),
+            listeners=", ".join(exposed),
         )
 
 
@@ -113,25 +113,25 @@ def _bind(
 ) -> ListeningSocket:
     # With IPPROTO_TCP, asyncio disables Nagle's algorithm for accepted connections. Otherwise
     # pipelined responses would wait 40 ms for the client's acknowledgement.
-    made = ListeningSocket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    sock = ListeningSocket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         # Allows a restarted broker to reuse its port at once. Two listening sockets are still
         # refused.
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             only = 0 if address == "::" else 1
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, only)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, only)
         # Accepted connections inherit both sizes.
         if send_bytes != SYSTEM_SIZE:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, send_bytes)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, send_bytes)
         if receive_bytes != SYSTEM_SIZE:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_bytes)
-        made.setblocking(False)
-        made.bind((address, port))
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_bytes)
+        sock.setblocking(False)
+        sock.bind((address, port))
     except OSError:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
 def _explain(listener: Listener, error: OSError) -> str:

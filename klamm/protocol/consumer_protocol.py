@@ -75,11 +75,11 @@ def has_user_data(data: bytes) -> bool:
         return False
 
 
-def encode_assignment(partitions: Iterable[TopicPartitions], subscribed: bytes = b"") -> bytes:
+def encode_assignment(partitions: Iterable[TopicPartitions], member_metadata: bytes = b"") -> bytes:
     """Encode an assignment in the version of the member's subscription; by default, version 0."""
-    version = min(int.from_bytes(subscribed[:VERSION_BYTES]), _LAST_VERSION)
+    version = min(int.from_bytes(member_metadata[:VERSION_BYTES]), _LAST_VERSION)
     return _ASSIGNMENT.write(Assignment(assigned_partitions=list(partitions)), version)
 
 
-def encode_subscription(of: Subscription) -> bytes:
-    return _SUBSCRIPTION.write(of)
+def encode_subscription(value: Subscription) -> bytes:
+    return _SUBSCRIPTION.write(value)

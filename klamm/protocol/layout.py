@@ -12,7 +12,7 @@ from functools import cache
 from struct import calcsize
 from typing import Any
 
-from klamm.protocol.schema import EVERY, WIRE, Kind, Versions, Wire
+from klamm.protocol.schema import ALL_VERSIONS, WIRE, Kind, Versions, Wire
 
 STRUCT_DEPTH_MAX = 8
 """Limit for nested structs. No message is recursive, so input cannot exceed it."""
@@ -126,7 +126,7 @@ def layout_of(cls: type, version: int, is_flexible: bool, depth: int = 0) -> Str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Declared:
+class _DeclaredField:
     """A field of a message's dataclass, for all versions."""
 
     name: str
@@ -144,16 +144,16 @@ class _Declared:
         return self.wire.nullable is None or version in self.wire.nullable
 
 
-_PLAIN = Wire(versions=Versions.parse(EVERY), nullable=None, tag=None)
+_PLAIN = Wire(versions=Versions.parse(ALL_VERSIONS), nullable=None, tag=None)
 
 
 @cache
-def _declared(cls: type) -> tuple[_Declared, ...]:
+def _declared(cls: type) -> tuple[_DeclaredField, ...]:
     hints = typing.get_type_hints(cls, include_extras=True)
     return tuple(_declare(field, hints[field.name]) for field in dataclasses.fields(cls))
 
 
-def _declare(field: "dataclasses.Field[Any]", hint: Any) -> _Declared:
+def _declare(field: "dataclasses.Field[Any]", hint: Any) -> _DeclaredField:
     wire: Wire = field.metadata.get(WIRE, _PLAIN)
     is_optional = typing.get_origin(hint) in (typing.Union, types.UnionType)
     if is_optional:
@@ -165,7 +165,7 @@ def _declare(field: "dataclasses.Field[Any]", hint: Any) -> _Declared:
     default = field.default
     if default is dataclasses.MISSING:
         default = DefaultFactory(typing.cast("typing.Callable[[], object]", field.default_factory))
-    return _Declared(
+    return _DeclaredField(
         name=field.name,
         wire=wire,
         kind=Kind.STRUCT if is_struct else hint.__metadata__[0],

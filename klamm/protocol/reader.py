@@ -216,8 +216,8 @@ class _ReaderGenerator:
         with self._source.block("else:"):
             self._source.line(f"{target} = None")
 
-    def _length(self, is_flexible: bool, classic: str, most: int | None = None) -> str:
-        """Read a length or count, as the name that holds it: -1 is null, and `most` the limit."""
+    def _length(self, is_flexible: bool, classic: str, limit: int | None = None) -> str:
+        """Read a length or count of at most `limit`; -1 is null. Returns the name that holds it."""
         n = self._source.name("n")
         if not is_flexible:
             self._run.add(n, classic)
@@ -227,10 +227,10 @@ class _ReaderGenerator:
         self._run.flush()
         with self._source.block(f"if {n} > 127:"):
             self._source.line(f"{n}, pos = finish_uvarint(data, {n}, pos)")
-            if most is not None:
-                with self._source.block(f"if {n} > {most + 1}:"):
+            if limit is not None:
+                with self._source.block(f"if {n} > {limit + 1}:"):
                     self._source.line(
-                        f"raise bad(f'length {{{n} - 1}} exceeds the limit of {most}')"
+                        f"raise bad(f'length {{{n} - 1}} exceeds the limit of {limit}')"
                     )
         self._source.line(f"{n} -= 1")
         return n
@@ -247,8 +247,8 @@ class _ReaderGenerator:
     def _sized(self, field: FieldLayout, target: str, layout: StructLayout) -> None:
         source = self._source
         is_string = field.kind is Kind.STRING
-        most = STRING_BYTES_MAX if is_string else None
-        n = self._length(layout.is_flexible, "h" if is_string else "i", most)
+        limit = STRING_BYTES_MAX if is_string else None
+        n = self._length(layout.is_flexible, "h" if is_string else "i", limit)
         self._refuse_null(field, target, n)
         with source.block("else:"):
             source.line(f"end = pos + {n}")
@@ -274,22 +274,22 @@ class _ReaderGenerator:
         source = self._source
         n = self._length(layout.is_flexible, "i")
         self._refuse_null(field, target, n)
-        least = field.element.min_bytes(layout.is_flexible)
+        min_bytes = field.element.min_bytes(layout.is_flexible)
         with source.block("else:"):
-            with source.block(f"if {n} * {least} > size - pos:"):
+            with source.block(f"if {n} * {min_bytes} > size - pos:"):
                 source.line(
                     f"raise bad(f'{{{n}}} elements cannot fit in the {{size - pos}} remaining "
                     "bytes')"
                 )
             if field.kind in FIXED_KINDS:
                 if self._from_client:
-                    self._spend(n)
+                    self._count_elements(n)
                 source.line(
                     f"{target} = list(unpack_from(f'>{{{n}}}{field.kind.value}', data, pos))"
                 )
-                source.line(f"pos += {n} * {least}")
+                source.line(f"pos += {n} * {min_bytes}")
                 return
-            self._spend(n)
+            self._count_elements(n)
             items = source.name("items")
             item = source.name("item")
             source.line(f"{items} = []")
@@ -303,7 +303,7 @@ class _ReaderGenerator:
                 source.line(f"{items}.append({item})")
             source.line(f"{target} = {items}")
 
-    def _spend(self, count: str) -> None:
+    def _count_elements(self, count: str) -> None:
         self._source.line(f"left -= {count}")
         with self._source.block("if left < 0:"):
             self._source.line("raise too_many(f'more than {elements_max} elements in one message')")
@@ -319,7 +319,7 @@ class _ReaderGenerator:
         with source.block(f"if {count}:"):
             with source.block(f"if {count} > 127:"):
                 source.line(f"{count}, pos = finish_uvarint(data, {count}, pos)")
-            self._spend(count)
+            self._count_elements(count)
             if not layout.tagged:
                 in_order = not self._from_client
                 source.line(f"pos = skip_tagged_fields(data, {count}, pos, in_order={in_order})")

@@ -87,7 +87,7 @@ RecordsOut = Annotated[
 ]
 """As `Records`, but may also be written from a file, or from several buffers."""
 
-EVERY = "0+"
+ALL_VERSIONS = "0+"
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,12 +173,14 @@ def wire(
     return dataclasses.field(default=default, metadata={WIRE: spec})
 
 
-def array(versions: str = EVERY, *, nullable: str | None = None, tag: int | None = None) -> Any:
+def array(
+    versions: str = ALL_VERSIONS, *, nullable: str | None = None, tag: int | None = None
+) -> Any:
     """An array that is empty by default. If the default is null, use `wire(…, default=None)`."""
     return dataclasses.field(default_factory=list, metadata={WIRE: _wire(versions, nullable, tag)})
 
 
-def struct(kind: type[object], versions: str = EVERY) -> Any:
+def struct(kind: type[object], versions: str = ALL_VERSIONS) -> Any:
     """An untagged struct with the struct's own defaults."""
     return dataclasses.field(default_factory=kind, metadata={WIRE: _wire(versions, None, None)})
 

@@ -15,7 +15,7 @@ class Source:
         self.namespace: dict[str, Any] = {}
         self._lines: list[str] = []
         self._indent = 1
-        self._names = 0
+        self._name_count = 0
 
     def line(self, text: str) -> None:
         self._lines.append("    " * self._indent + text)
@@ -27,8 +27,8 @@ class Source:
 
     def name(self, stem: str) -> str:
         """A new local name."""
-        self._names += 1
-        return f"{stem}{self._names}"
+        self._name_count += 1
+        return f"{stem}{self._name_count}"
 
     def constant(self, stem: str, value: object) -> str:
         """A name for `value`."""

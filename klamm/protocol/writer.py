@@ -87,7 +87,7 @@ class _WriterGenerator:
 
     # Runs of fixed-size fields.
 
-    def _run(self, form: str, value: str) -> None:
+    def _add_to_run(self, form: str, value: str) -> None:
         """Write `value` with this `struct` format, in one pack with the adjacent fields."""
         self._formats += form
         self._values.append(value)
@@ -101,13 +101,13 @@ class _WriterGenerator:
     def _packed(self) -> str:
         return f"{self._source.packer(self._formats, 'pack')}({', '.join(self._values)})"
 
-    def _length(self, is_flexible: bool, form: str, n: str, most: int | None = None) -> None:
+    def _length(self, is_flexible: bool, form: str, n: str, limit: int | None = None) -> None:
         """Emit code that writes the length or count in the variable `n`, where -1 means null.
 
-        This ends the run of fixed-size fields. `most` is the maximum if the format sets none.
+        This ends the run of fixed-size fields. `limit` is the maximum if the format sets none.
         """
         if not is_flexible:
-            self._run(form, n)
+            self._add_to_run(form, n)
             self._flush()
             return
         source = self._source
@@ -115,15 +115,15 @@ class _WriterGenerator:
         values = list(self._values)
         source.line(f"{n} += 1")
         with source.block(f"if {n} < 128:"):
-            self._run("B", n)
+            self._add_to_run("B", n)
             self._flush()
         self._formats = before
         self._values = values
         with source.block("else:"):
-            if most is not None:
-                with source.block(f"if {n} > {most + 1}:"):
+            if limit is not None:
+                with source.block(f"if {n} > {limit + 1}:"):
                     source.line(
-                        f"raise ValueError(f'length {{{n} - 1}} exceeds the limit of {most}')"
+                        f"raise ValueError(f'length {{{n} - 1}} exceeds the limit of {limit}')"
                     )
             self._flush()
             source.line(f"out += write_uvarint({n})")
@@ -138,7 +138,7 @@ class _WriterGenerator:
         if layout.tagged:
             self._tags(layout, var)
         else:
-            self._run("B", "0")
+            self._add_to_run("B", "0")
 
     def _field(self, field: FieldLayout, value: str, layout: StructLayout) -> None:
         if field.is_array:
@@ -149,14 +149,14 @@ class _WriterGenerator:
     def _value(self, field: FieldLayout, value: str, layout: StructLayout) -> None:
         match field.kind:
             case Kind.UUID:
-                self._run("16s", f"{value}.bytes")
+                self._add_to_run("16s", f"{value}.bytes")
             case Kind.STRING | Kind.BYTES | Kind.RECORDS:
                 self._sized(field, value, layout)
             case Kind.STRUCT:
                 self._nested(field, value)
             case kind:
                 assert kind in FIXED_KINDS
-                self._run(kind.value, value)
+                self._add_to_run(kind.value, value)
 
     def _nested(self, field: FieldLayout, value: str) -> None:
         assert field.struct is not None
@@ -169,7 +169,7 @@ class _WriterGenerator:
         with self._source.block(f"if {var} is None:"):
             self._source.line(r"out += b'\xff'")
         with self._source.block("else:"):
-            self._run("b", "1")
+            self._add_to_run("b", "1")
             self._struct(field.struct, var)
             self._flush()
 
@@ -195,8 +195,8 @@ class _WriterGenerator:
             source.line(f"{data} = {text}{encode}")
             source.line(f"{n} = {length}")
         is_string = field.kind is Kind.STRING
-        most = STRING_BYTES_MAX if is_string else None
-        self._length(layout.is_flexible, "h" if is_string else "i", n, most)
+        limit = STRING_BYTES_MAX if is_string else None
+        self._length(layout.is_flexible, "h" if is_string else "i", n, limit)
         if field.kind is Kind.RECORDS:
             with source.block(f"if {n}:"):
                 source.line(f"out = append_records(parts, out, {data})")
@@ -239,22 +239,22 @@ class _WriterGenerator:
         for _, condition in conditions:
             with source.block(f"if {condition}:"):
                 source.line(f"{count} += 1")
-        self._run("B", count)
+        self._add_to_run("B", count)
         self._flush()
         with source.block(f"if {count}:"):
             for field, condition in conditions:
                 assert field.tag is not None
                 assert field.tag <= TAG_MAX, f"tag {field.tag} of {field.name}"
                 with source.block(f"if {condition}:"):
-                    held = source.name("held")
-                    source.line(f"{held} = out")
+                    outer = source.name("outer")
+                    source.line(f"{outer} = out")
                     source.line("out = bytearray()")
                     self._field(field, f"{var}.{field.name}", layout)
                     self._flush()
-                    source.line(f"{held}.append({field.tag})")
-                    source.line(f"{held} += write_uvarint(len(out))")
-                    source.line(f"{held} += out")
-                    source.line(f"out = {held}")
+                    source.line(f"{outer}.append({field.tag})")
+                    source.line(f"{outer} += write_uvarint(len(out))")
+                    source.line(f"{outer} += out")
+                    source.line(f"out = {outer}")
 
     def _differs(self, field: FieldLayout, var: str) -> str:
         """The condition under which a tagged field is written."""

@@ -111,17 +111,17 @@ class ControllerStatus:
 
     def to_json(self) -> dict[str, Any]:
         """Return the status as JSON, where null means unknown and a node id of -1 means none."""
-        own = None if self.view is None else self.view.description
+        description = None if self.view is None else self.view.description
         return {
             "name": self.name,
             "id": self.id,
             "address": self.address,
             "state": self.state,
-            "role": None if own is None else own.responder_role,
-            "epoch": None if own is None else own.leader_epoch,
-            "voted_for": None if own is None else own.responder_voted_id,
-            "leader_id": None if own is None else own.leader_id,
-            "log_end_offset": None if own is None else own.responder_log_end_offset,
+            "role": None if description is None else description.responder_role,
+            "epoch": None if description is None else description.leader_epoch,
+            "voted_for": None if description is None else description.responder_voted_id,
+            "leader_id": None if description is None else description.leader_id,
+            "log_end_offset": None if description is None else description.responder_log_end_offset,
         }
 
 

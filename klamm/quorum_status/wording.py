@@ -24,13 +24,13 @@ NO_NAMES: Names = "controller {}".format
 
 SEE_RECOVER = "see `klamm quorum recover --help`"
 
-NOT_BEGUN = (
+START_ALL_ADVICE = (
     "a controller with an empty log votes only when all other voters have responded, so start "
     "them all, and check that their host names resolve"
 )
 """Advice for a controller that has an empty log and cannot reach some voters."""
 
-LOGS_LOST = (
+LOGS_LOST_ADVICE = (
     "this controller's log is empty, and it votes only if all voters began with empty logs "
     "together. If this persists while all of them are running, disks were lost. If one of them "
     f"still has its log, keep that disk, and {SEE_RECOVER}. If none has, restore a backup with "
@@ -67,8 +67,8 @@ def problem(status: QuorumStatus, names: Names = NO_NAMES) -> str:
         case QuorumState.LEADER:
             return ""
         case QuorumState.NO_RESPONSE:
-            seen = failures(status)
-            return f"no controller responded: {seen}" if seen else "no controller responded"
+            details = failures(status)
+            return f"no controller responded: {details}" if details else "no controller responded"
         case QuorumState.UNCONFIRMED_LEADER:
             return _unconfirmed(status, names)
         case QuorumState.NO_MAJORITY if not status.electable:
@@ -122,35 +122,35 @@ def _too_few(status: QuorumStatus) -> str:
 
 def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
     """Explain why one controller has no leader, and what to do about it."""
-    me = names(node_id)
+    name = names(node_id)
     concerned = _concerned(why, names)
     match why.reason:
         case NoLeaderReason.NOT_ACCEPTED:
             leader = ", ".join(names(other) for other in why.concerned)
             return (
                 f"the others follow {leader} in epoch {why.earlier_epoch}, and do not accept "
-                f"{me} as a voter: if it was removed, empty its directory and restart it"
+                f"{name} as a voter: if it was removed, empty its directory and restart it"
             )
         case NoLeaderReason.QUORUM_NOT_FOUND:
             return (
-                f"{me} has not found a quorum to join: start the controllers listed in "
+                f"{name} has not found a quorum to join: start the controllers listed in "
                 "controller.quorum.bootstrap.servers. The first controller of a new cluster needs "
                 "`kafka-storage format --standalone`"
             )
         case NoLeaderReason.OTHER_CLUSTER:
             return (
-                f"{me} finds another cluster id at {', '.join(why.concerned.values())}: format all "
-                "controllers with the same cluster id, or correct the addresses of the voters. A "
-                "data directory keeps its cluster id until it is emptied"
+                f"{name} finds another cluster id at {', '.join(why.concerned.values())}: format "
+                "all controllers with the same cluster id, or correct the addresses of the voters. "
+                "A data directory keeps its cluster id until it is emptied"
             )
         case NoLeaderReason.NO_MAJORITY:
-            advice = _IF_LOST if why.has_log else NOT_BEGUN
+            advice = _IF_LOST if why.has_log else START_ALL_ADVICE
             return (
-                f"{NO_MAJORITY}, as far as {me} can tell: {_needed(why.voter_count)}, and it "
+                f"{NO_MAJORITY}, as far as {name} can tell: {_needed(why.voter_count)}, and it "
                 f"cannot reach {concerned}. {_START_THEM}; {advice}"
             )
         case NoLeaderReason.EMPTY_LOG:
-            advice = NOT_BEGUN if why.concerned else LOGS_LOST
+            advice = START_ALL_ADVICE if why.concerned else LOGS_LOST_ADVICE
             return f"the quorum has not elected a leader yet: {advice}"
         case NoLeaderReason.ELECTING:
             advice = (
@@ -161,42 +161,42 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
             if not why.concerned:
                 return f"the quorum has not elected a leader yet: {advice}"
             return (
-                f"{me} knows no leader, and cannot reach {concerned}. Start them, or repair "
+                f"{name} knows no leader, and cannot reach {concerned}. Start them, or repair "
                 f"the network or their advertised.listeners. To elect a leader, {advice}"
             )
     assert_never(why.reason)
 
 
-def no_vote(node_id: int, why: NoVote, me: str = "this controller") -> str:
-    """Explain why one controller cannot vote, and how to fix that. `me` is its name."""
-    option = f"--id {me if me.partition('-')[2].isdigit() else node_id}"
+def no_vote(node_id: int, why: NoVote, name: str = "this controller") -> str:
+    """Explain why one controller cannot vote, and how to fix that."""
+    option = f"--id {name if name.partition('-')[2].isdigit() else node_id}"
     match why.reason:
         case NoVoteReason.RECOVERING:
             detail = f": {why.detail}" if why.detail else ""
-            return f"{me} has no vote until its log is complete again{detail}"
+            return f"{name} has no vote until its log is complete again{detail}"
         case NoVoteReason.DISK_NOT_COMMITTED:
-            return f"{me} has no vote until the leader has committed its directory id"
+            return f"{name} has no vote until the leader has committed its directory id"
         case NoVoteReason.DISK_FULL:
-            return f"{me} does not count for the majority while its disk is full: free some space"
+            return f"{name} does not count for the majority while its disk is full: free some space"
         case NoVoteReason.JOINING:
-            obstacle = why.detail or "it needs a leader and a copy of the log"
-            return f"{me} cannot vote until auto-join has added it to the voter set: {obstacle}"
+            reason = why.detail or "it needs a leader and a copy of the log"
+            return f"{name} cannot vote until auto-join has added it to the voter set: {reason}"
         case NoVoteReason.NEW_DISK:
             return (
-                f"{me} is not a voter: its disk is new, and the voter set still has its former "
+                f"{name} is not a voter: its disk is new, and the voter set still has its former "
                 f"disk. If that is lost, run `klamm quorum replace {option}` before you stop "
                 "another controller"
             )
         case NoVoteReason.REMOVED:
             change = "replace" if why.is_id_taken else "add"
             return (
-                f"{me} is not a voter: it was removed. Stop it, or add it again with "
+                f"{name} is not a voter: it was removed. Stop it, or add it again with "
                 f"`klamm quorum {change} {option} --readmit`"
             )
         case NoVoteReason.OBSERVER:
             return (
-                f"{me} is not a voter: it is an observer. Add it with `klamm quorum add {option}` "
-                "or `kafka-metadata-quorum add-controller`, or set "
+                f"{name} is not a voter: it is an observer. Add it with "
+                f"`klamm quorum add {option}` or `kafka-metadata-quorum add-controller`, or set "
                 "controller.quorum.auto.join.enable=true"
             )
     assert_never(why.reason)
@@ -227,11 +227,11 @@ def notes(status: QuorumStatus, *, explained: Container[int] = ()) -> list[str]:
         if controller.state in working and not controller.view
     ]
     if hidden and status.local is None:
-        seen = status.survey.failures
+        survey_failures = status.survey.failures
         causes = [
-            f"{controller.address}: {seen[controller.address]}"
+            f"{controller.address}: {survey_failures[controller.address]}"
             for controller in hidden
-            if controller.address in seen
+            if controller.address in survey_failures
         ]
         why = f" ({'; '.join(causes)})" if causes else ""
         hidden_names = join_names([controller.name for controller in hidden])
@@ -256,15 +256,15 @@ def role(controller: ControllerStatus) -> str:
     """Return a controller's Raft role, qualified with "(no vote)" or "(unconfirmed)" if needed."""
     if controller.view is None or controller.view.description is None:
         return controller.state if controller.is_absent else "unknown"
-    own = controller.view.description
+    description = controller.view.description
     if controller.state is ControllerState.OBSERVER:
         return "observer"
     if controller.state is ControllerState.NO_VOTE:
-        return f"{own.responder_role} (no vote)"
-    if own.leader_id == controller.id and controller.state is not ControllerState.ACTIVE:
+        return f"{description.responder_role} (no vote)"
+    if description.leader_id == controller.id and controller.state is not ControllerState.ACTIVE:
         # This leader has not yet noticed that it lost its majority.
-        return f"{own.responder_role} (unconfirmed)"
-    return own.responder_role
+        return f"{description.responder_role} (unconfirmed)"
+    return description.responder_role
 
 
 def tolerance(voter_count: int, healthy_count: int) -> str:

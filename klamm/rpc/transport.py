@@ -100,20 +100,21 @@ class Transport:
         return opened
 
     async def connect_slowly(
-        self, address: str, usual: grpc.aio.Channel
+        self, address: str, main_channel: grpc.aio.Channel
     ) -> grpc.aio.Channel | None:
-        """Make one attempt with SLOW_CONNECT_TIMEOUT_MS, if the `usual` channel fails to connect.
+        """Make one attempt with SLOW_CONNECT_TIMEOUT_MS, if `main_channel` fails to connect.
 
         That channel keeps making its short attempts meanwhile, because TCP backs off within a long
         one, and would notice a healed cut seconds later.
 
         Returns:
-            A connected channel to replace `usual`, if the long attempt was the only one to succeed.
-            That channel `is_outdated` once it loses its connection. Otherwise None, after a pause.
+            A connected channel to replace `main_channel`, if the long attempt was the only one to
+            succeed. That channel `is_outdated` once it loses its connection. Otherwise None, after
+            a pause.
         """
         states = grpc.ChannelConnectivity
         await asyncio.sleep(_POLL_S)
-        if usual.get_state() is not states.TRANSIENT_FAILURE:
+        if main_channel.get_state() is not states.TRANSIENT_FAILURE:
             return None
         timeout = ("grpc.min_reconnect_backoff_ms", channel.SLOW_CONNECT_TIMEOUT_MS)
         slow = self._open(address, [timeout])
@@ -124,7 +125,7 @@ class Transport:
             await slow.close()
         # If the node has merely come back, the next short attempt succeeds too.
         await asyncio.sleep((channel.CONNECT_TIMEOUT_MS + 2 * channel.RECONNECT_MS) / 1_000)
-        if not is_connected or usual.get_state() is states.READY:
+        if not is_connected or main_channel.get_state() is states.READY:
             return None
         _log.info("connected over a slow link", address=address)
         self._slow.add(slow)
@@ -132,13 +133,13 @@ class Transport:
 
     @asynccontextmanager
     async def pinged(
-        self, address: str, usual: grpc.aio.Channel
+        self, address: str, main_channel: grpc.aio.Channel
     ) -> AsyncIterator[grpc.aio.Channel | None]:
         """A connected channel to the liveness port of a controller; see `liveness`.
 
         Args:
             address: The controller's usual `host:port`.
-            usual: A channel to that address. This waits until it is connected.
+            main_channel: A channel to that address. This waits until it is connected.
 
         Yields:
             The channel. If connecting fails, takes too long or reaches another controller, it
@@ -147,7 +148,7 @@ class Transport:
         async with AsyncExitStack() as stack:
             pause_ms = liveness.PINGS_RETRY_MS
             try:
-                opened = await self._connect_pings(address, usual, stack)
+                opened = await self._connect_pings(address, main_channel, stack)
             except grpc.aio.AioRpcError as error:
                 opened = None
                 if error.code() is grpc.StatusCode.UNAVAILABLE:
@@ -160,7 +161,7 @@ class Transport:
             yield opened
 
     async def _connect_pings(
-        self, address: str, usual: grpc.aio.Channel, stack: AsyncExitStack
+        self, address: str, main_channel: grpc.aio.Channel, stack: AsyncExitStack
     ) -> grpc.aio.Channel | None:
         """One attempt of `pinged`; `stack` closes the channel.
 
@@ -168,7 +169,7 @@ class Transport:
             AioRpcError.
         """
         host, main_port = parse_address(address)
-        expected = await _locate(usual, wait_for_ready=True)
+        expected = await _locate(main_channel, wait_for_ready=True)
         opened = channel.open_channel(
             format_address(host, expected.port),
             _channel_credentials(self._material),
@@ -202,11 +203,11 @@ class Transport:
             )
 
     async def wait_lost(
-        self, address: str, usual: grpc.aio.Channel, on_connected: Callable[[], None]
+        self, address: str, main_channel: grpc.aio.Channel, on_connected: Callable[[], None]
     ) -> bool:
         """Wait until a controller stops responding to pings. The arguments are as for `pinged`.
         Returns False, without having called `on_connected`, if there never was a connection."""
-        async with self.pinged(address, usual) as opened:
+        async with self.pinged(address, main_channel) as opened:
             if opened is None:
                 return False
             on_connected()
@@ -228,7 +229,7 @@ class Transport:
         if self._config is None or in_use is None:
             return None
 
-        def renewed() -> grpc.ServerCertificateConfiguration | None:
+        def fetch_certificates() -> grpc.ServerCertificateConfiguration | None:
             """Called by a thread of grpcio before each handshake. None keeps the certificates."""
             nonlocal in_use
             newest = self._material
@@ -239,7 +240,7 @@ class Transport:
 
         return grpc.dynamic_ssl_server_credentials(
             _server_certificates(in_use),
-            renewed,  # type: ignore[arg-type]  # it may give None, says grpcio
+            fetch_certificates,  # type: ignore[arg-type]  # it may give None, says grpcio
             require_client_authentication=self._config.client_auth == "required",
         )
 

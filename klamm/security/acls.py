@@ -19,7 +19,7 @@ from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
 from klamm.common.persistent_map import Map
-from klamm.config.listeners import normal_address
+from klamm.config.listeners import normalize_address
 from klamm.config.security import AuthorizerConfig
 from klamm.metadata.access import (
     CLUSTER,
@@ -91,21 +91,21 @@ class _Pattern:
         self.entries: list[AccessControlEntry] = []
         self._latest: dict[AclOperation, tuple[Requester, _Verdict]] = {}
 
-    def cached_verdict(self, who: Requester, operation: AclOperation) -> _Verdict:
+    def cached_verdict(self, requester: Requester, operation: AclOperation) -> _Verdict:
         """Like `verdict`, but remember the result until another user asks about this operation.
 
         A request may name thousands of resources, and thousands of ACLs on `*` or on a shared
         prefix may match each of them. Without this cache, those two numbers would multiply.
         """
         latest = self._latest.get(operation)
-        if latest is None or latest[0] != who:
-            latest = self._latest[operation] = who, self.verdict(who, operation)
+        if latest is None or latest[0] != requester:
+            latest = self._latest[operation] = requester, self.verdict(requester, operation)
         return latest[1]
 
-    def verdict(self, who: Requester, operation: AclOperation) -> _Verdict:
+    def verdict(self, requester: Requester, operation: AclOperation) -> _Verdict:
         verdict = _Verdict.NO_MATCH
         for entry in self.entries:
-            if _applies_to(entry, operation) and _matches_requester(entry, who):
+            if _applies_to(entry, operation) and _matches_requester(entry, requester):
                 if entry.permission is Permission.DENY:
                     return _Verdict.DENY
                 verdict = _Verdict.ALLOW
@@ -129,13 +129,13 @@ class _Index:
         else:
             self.literal[entry.resource_name].entries.append(entry)
 
-    def of(self, name: str) -> Iterator[_Pattern]:
+    def matching(self, name: str) -> Iterator[_Pattern]:
         """Yield the patterns that match a resource of this name."""
         if name in self.literal:
             yield self.literal[name]
-        yield from self.over(name)
+        yield from self.covering(name)
 
-    def over(self, prefix: str) -> Iterator[_Pattern]:
+    def covering(self, prefix: str) -> Iterator[_Pattern]:
         """Yield the patterns that match every name beginning with `prefix`."""
         if WILDCARD in self.literal:
             yield self.literal[WILDCARD]
@@ -143,17 +143,17 @@ class _Index:
             if length <= len(prefix) and (pattern := self.prefixed.get(prefix[:length])):
                 yield pattern
 
-    def under(self, prefix: str) -> Iterator[tuple[_Pattern, Iterator[_Pattern]]]:
+    def within(self, prefix: str) -> Iterator[tuple[_Pattern, Iterator[_Pattern]]]:
         """Yield the patterns whose own name begins with `prefix`.
 
         Each comes with all the patterns that match whatever it matches, including itself.
         """
         for name, pattern in self.literal.items():
             if name.startswith(prefix) and name != WILDCARD:
-                yield pattern, self.of(name)
+                yield pattern, self.matching(name)
         for name, pattern in self.prefixed.items():
             if name.startswith(prefix):
-                yield pattern, self.over(name)
+                yield pattern, self.covering(name)
 
 
 class Authorizer:
@@ -172,48 +172,50 @@ class Authorizer:
         """The current ACLs. It returns the same object for as long as they do not change."""
         return self._latest()
 
-    def is_super_user(self, who: Requester) -> bool:
+    def is_super_user(self, requester: Requester) -> bool:
         """Whether the user may do everything, whatever the ACLs say."""
-        return who.principal in self._config.super_users
+        return requester.principal in self._config.super_users
 
     def allows(
         self,
-        who: Requester,
+        requester: Requester,
         operation: AclOperation,
         resource_type: AclResourceType,
         name: str = CLUSTER,
     ) -> bool:
         """Whether the user may do this with the named resource."""
-        return self._cached((who, operation, resource_type, _Scope.NAME, name))
+        return self._cached((requester, operation, resource_type, _Scope.NAME, name))
 
     def allowed(
-        self, who: Requester, resource_type: AclResourceType, name: str = CLUSTER
+        self, requester: Requester, resource_type: AclResourceType, name: str = CLUSTER
     ) -> list[AclOperation]:
         """All operations that the user may do with the named resource."""
         self._update_index()
-        patterns = tuple(self._by_type[resource_type].of(name))
+        patterns = tuple(self._by_type[resource_type].matching(name))
         operations = OPERATIONS[resource_type]
-        if self.is_super_user(who):
+        if self.is_super_user(requester):
             return list(operations)
-        return [operation for operation in operations if self._decide(who, operation, patterns)]
+        return [
+            operation for operation in operations if self._decide(requester, operation, patterns)
+        ]
 
     def allows_any(
-        self, who: Requester, operation: AclOperation, resource_type: AclResourceType
+        self, requester: Requester, operation: AclOperation, resource_type: AclResourceType
     ) -> bool:
         """Whether the user may do this with at least one possible resource of this type, which need
         not exist."""
-        return self._cached((who, operation, resource_type, _Scope.ANY, ""))
+        return self._cached((requester, operation, resource_type, _Scope.ANY, ""))
 
     def allows_all(
         self,
-        who: Requester,
+        requester: Requester,
         operation: AclOperation,
         resource_type: AclResourceType,
         prefix: str = "",
     ) -> bool:
         """Whether the user may do this with every possible resource of this type whose name begins
         with `prefix`."""
-        return self._cached((who, operation, resource_type, _Scope.ALL_WITH_PREFIX, prefix))
+        return self._cached((requester, operation, resource_type, _Scope.ALL_WITH_PREFIX, prefix))
 
     def _cached(self, key: _CacheKey) -> bool:
         self._update_index()
@@ -228,51 +230,51 @@ class Authorizer:
 
     def _evaluate(
         self,
-        who: Requester,
+        requester: Requester,
         operation: AclOperation,
         resource_type: AclResourceType,
         scope: _Scope,
         name: str,
     ) -> bool:
-        if self.is_super_user(who):
+        if self.is_super_user(requester):
             return True
         index = self._by_type[resource_type]
         match scope:
             case _Scope.NAME:
-                return self._decide(who, operation, index.of(name))
+                return self._decide(requester, operation, index.matching(name))
             case _Scope.ALL_WITH_PREFIX:
-                return self._decide_all(who, operation, index, name)
+                return self._decide_all(requester, operation, index, name)
             case _Scope.ANY:
-                return self._decide_any(who, operation, index)
+                return self._decide_any(requester, operation, index)
 
     def _decide(
-        self, who: Requester, operation: AclOperation, patterns: Iterable[_Pattern]
+        self, requester: Requester, operation: AclOperation, patterns: Iterable[_Pattern]
     ) -> bool:
         """Whether the operation is allowed on a resource that exactly these patterns match."""
-        verdict = _combined(who, operation, patterns)
+        verdict = _combined(requester, operation, patterns)
         if verdict is _Verdict.NO_ACLS:
             return self._config.allows_without_acls
         return verdict is _Verdict.ALLOW
 
     def _decide_all(
-        self, who: Requester, operation: AclOperation, index: _Index, prefix: str
+        self, requester: Requester, operation: AclOperation, index: _Index, prefix: str
     ) -> bool:
-        if _combined(who, operation, index.over(prefix)) is _Verdict.ALLOW:
-            below = (pattern.verdict(who, operation) for pattern, _ in index.under(prefix))
+        if _combined(requester, operation, index.covering(prefix)) is _Verdict.ALLOW:
+            below = (pattern.verdict(requester, operation) for pattern, _ in index.within(prefix))
             return _Verdict.DENY not in below
         # Every name with this prefix has the same ACLs as the prefix itself or as a longer pattern.
-        return self._decide(who, operation, index.over(prefix)) and all(
-            self._decide(who, operation, patterns) for _, patterns in index.under(prefix)
+        return self._decide(requester, operation, index.covering(prefix)) and all(
+            self._decide(requester, operation, patterns) for _, patterns in index.within(prefix)
         )
 
-    def _decide_any(self, who: Requester, operation: AclOperation, index: _Index) -> bool:
-        of_all = _combined(who, operation, index.over(""))
-        if of_all in (_Verdict.ALLOW, _Verdict.DENY):
-            return of_all is _Verdict.ALLOW
+    def _decide_any(self, requester: Requester, operation: AclOperation, index: _Index) -> bool:
+        global_verdict = _combined(requester, operation, index.covering(""))
+        if global_verdict in (_Verdict.ALLOW, _Verdict.DENY):
+            return global_verdict is _Verdict.ALLOW
         return self._config.allows_without_acls or any(
-            pattern.verdict(who, operation) is _Verdict.ALLOW
-            and self._decide(who, operation, patterns)
-            for pattern, patterns in index.under("")
+            pattern.verdict(requester, operation) is _Verdict.ALLOW
+            and self._decide(requester, operation, patterns)
+            for pattern, patterns in index.within("")
         )
 
     def _update_index(self) -> None:
@@ -286,14 +288,16 @@ class Authorizer:
         self._acls = latest
 
 
-def _combined(who: Requester, operation: AclOperation, patterns: Iterable[_Pattern]) -> _Verdict:
-    verdicts = [pattern.cached_verdict(who, operation) for pattern in patterns]
+def _combined(
+    requester: Requester, operation: AclOperation, patterns: Iterable[_Pattern]
+) -> _Verdict:
+    verdicts = [pattern.cached_verdict(requester, operation) for pattern in patterns]
     return max(verdicts, default=_Verdict.NO_ACLS)
 
 
-def _matches_requester(entry: AccessControlEntry, who: Requester) -> bool:
-    return entry.principal in (who.principal, WILDCARD_PRINCIPAL) and (
-        entry.host == WILDCARD or _includes(entry.host, who.host)
+def _matches_requester(entry: AccessControlEntry, requester: Requester) -> bool:
+    return entry.principal in (requester.principal, WILDCARD_PRINCIPAL) and (
+        entry.host == WILDCARD or _includes(entry.host, requester.host)
     )
 
 
@@ -303,7 +307,7 @@ def _includes(acl_host: str, address: str) -> bool:
     contains it. The result is cached, because parsing an address takes longer than everything
     else."""
     if "/" not in acl_host:
-        return normal_address(acl_host) == address
+        return normalize_address(acl_host) == address
     try:
         return ip_address(address) in ip_network(acl_host, strict=False)
     except ValueError:

@@ -30,7 +30,7 @@ SHARED_MAX = 1_000
 """Limit for the settings whose certificates are kept. A node has one for each listener, but a
 process that runs tests may connect to any number of clusters."""
 
-Stamp = tuple[int, int, int] | None
+FileVersion = tuple[int, int, int] | None
 """The inode, modification time and size of a file; None if it is missing."""
 
 
@@ -47,7 +47,7 @@ class Certificates:
             StartError: As `tls.load`.
         """
         self.config = config
-        self._stamps = _stamps(config)
+        self._file_versions = _file_versions(config)
         self.material = tls.load(config)
         """Replaced by another object at each renewal."""
         self._reload_at_s = self.material.reload_at_s
@@ -89,11 +89,11 @@ class Certificates:
         """Reload the files if they have changed or if the last attempt failed. The cause of a
         failure, such as wrong permissions, may go away without changing their stamps."""
         with self._lock:
-            stamps = _stamps(self.config)
-            is_same = stamps == self._stamps
+            versions = _file_versions(self.config)
+            is_same = versions == self._file_versions
             if is_same and self._failure is None and time.time() < self._reload_at_s:
                 return
-            self._stamps = stamps
+            self._file_versions = versions
             try:
                 self._use(tls.load(self.config))
             except StartError as error:
@@ -159,12 +159,12 @@ def seconds_to_expiry() -> dict[str, float]:
     }
 
 
-def _stamps(config: TlsConfig) -> list[Stamp]:
-    stamps: list[Stamp] = []
+def _file_versions(config: TlsConfig) -> list[FileVersion]:
+    versions: list[FileVersion] = []
     for name in filter(None, (config.keystore_location, config.truststore_location)):
         try:
             found = Path(name).stat()
-            stamps.append((found.st_ino, found.st_mtime_ns, found.st_size))
+            versions.append((found.st_ino, found.st_mtime_ns, found.st_size))
         except OSError:
-            stamps.append(None)
-    return stamps
+            versions.append(None)
+    return versions

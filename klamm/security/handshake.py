@@ -41,11 +41,11 @@ async def explain(address: str, config: TlsConfig | None, material: Material | N
 async def _explain_plain_text(address: str) -> str:
     if await _responds(address, None):
         return ""
-    anyone = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    anyone.check_hostname = False
-    anyone.verify_mode = ssl.CERT_NONE
+    unverified_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified_context.check_hostname = False
+    unverified_context.verify_mode = ssl.CERT_NONE
     try:
-        await _responds(address, anyone)
+        await _responds(address, unverified_context)
     except ssl.SSLError:
         return ""
     return (
@@ -69,10 +69,10 @@ async def _explain_tls(address: str, config: TlsConfig, material: Material) -> s
         if error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
             return f"{address} uses plaintext, but the client used TLS"
         return f"the TLS handshake with {address} failed: {error.reason}"
-    return f"{address} does not accept {_rejected(material)}"
+    return f"{address} does not accept {_rejection_reason(material)}"
 
 
-def _rejected(material: Material) -> str:
+def _rejection_reason(material: Material) -> str:
     """The server's most likely objection to the client's certificate."""
     from cryptography import x509
 

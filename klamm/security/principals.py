@@ -70,10 +70,10 @@ def _rule(text: str) -> _Rule:
     pattern, replacement, case = match.groups()
     try:
         # Groups are $1 in Java, and \g<1> in Python.
-        made = _Rule(re.compile(pattern), _GROUP.sub(r"\\g<\1>", replacement), case)
-        re.sub(made.pattern or "", made.replacement, "")
+        rule = _Rule(re.compile(pattern), _GROUP.sub(r"\\g<\1>", replacement), case)
+        re.sub(rule.pattern or "", rule.replacement, "")
     except (re.error, IndexError) as error:
         raise ValueError(
             f"contains {text!r}, which is not a valid regular expression: {error}"
         ) from None
-    return made
+    return rule

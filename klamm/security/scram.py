@@ -73,20 +73,20 @@ class ServerSession:
 
     def user(self, message: bytes) -> str:
         """The user name in the client's first message."""
-        authorized, _, user, nonce = _matched(_CLIENT_FIRST, message)
+        authzid, _, user, nonce = _parse(_CLIENT_FIRST, message)
         user = _name(user)
-        if authorized is not None and _name(authorized) != user:
+        if authzid is not None and _name(authzid) != user:
             raise ScramError(
-                f"{user} requested a different authorization identity: {_name(authorized)}"
+                f"{user} requested a different authorization identity: {_name(authzid)}"
             )
         self._nonce = nonce + self._nonce
         return user
 
     def challenge(self, message: bytes, stored: ScramCredential) -> bytes:
         """The response to the client's first message, with the stored credential of that user."""
-        authorized, first, _, _ = _matched(_CLIENT_FIRST, message)
-        if authorized is not None:
-            self._channel = b64encode(f"n,a={authorized},".encode()).decode()
+        authzid, first, _, _ = _parse(_CLIENT_FIRST, message)
+        if authzid is not None:
+            self._channel = b64encode(f"n,a={authzid},".encode()).decode()
         self._credential = stored
         server_first = f"r={self._nonce},s={b64encode(stored.salt).decode()},i={stored.iterations}"
         self._transcript = f"{first},{server_first}"
@@ -95,19 +95,19 @@ class ServerSession:
     def verify(self, message: bytes) -> bytes:
         """Check the proof in the client's second message. Returns the response to it."""
         assert self._credential is not None, "after the challenge"
-        without_proof, channel, nonce, proof = _matched(_CLIENT_FINAL, message)
+        without_proof, channel, nonce, proof = _parse(_CLIENT_FINAL, message)
         # Kafka does not compare the header, so a client may always send the usual one.
         is_same_channel = channel in (self._channel, _CHANNEL)
         if not is_same_channel or not hmac.compare_digest(nonce.encode(), self._nonce.encode()):
             raise ScramError("the nonce or the channel binding has changed")
-        signed = f"{self._transcript},{without_proof}".encode()
-        signature = _hmac(self._mechanism, self._credential.stored_key, signed)
+        auth_message = f"{self._transcript},{without_proof}".encode()
+        signature = _hmac(self._mechanism, self._credential.stored_key, auth_message)
         client_key = _xor(_bytes(proof), signature)
         stored = hashlib.new(_HASHES[self._mechanism], client_key).digest()
         if not hmac.compare_digest(stored, self._credential.stored_key):
             raise ScramError("the password is wrong")
-        own = _hmac(self._mechanism, self._credential.server_key, signed)
-        return b"v=" + b64encode(own)
+        server_signature = _hmac(self._mechanism, self._credential.server_key, auth_message)
+        return b"v=" + b64encode(server_signature)
 
 
 class ClientSession:
@@ -130,17 +130,17 @@ class ClientSession:
         Raises:
             ScramError.
         """
-        nonce, salt, iterations = _matched(_SERVER_FIRST, challenge)
+        nonce, salt, iterations = _parse(_SERVER_FIRST, challenge)
         if not nonce.startswith(self._nonce) or int(iterations) > ITERATIONS_MAX:
             raise ScramError("the server's challenge is invalid")
         salted = salted_password(self._mechanism, self._password, _bytes(salt), int(iterations))
         client_key = _hmac(self._mechanism, salted, b"Client Key")
         stored = hashlib.new(_HASHES[self._mechanism], client_key).digest()
         without_proof = f"c={_CHANNEL},r={nonce}"
-        signed = f"{self._first},{challenge.decode()},{without_proof}".encode()
-        proof = _xor(client_key, _hmac(self._mechanism, stored, signed))
+        auth_message = f"{self._first},{challenge.decode()},{without_proof}".encode()
+        proof = _xor(client_key, _hmac(self._mechanism, stored, auth_message))
         server_key = _hmac(self._mechanism, salted, b"Server Key")
-        self._expected = b"v=" + b64encode(_hmac(self._mechanism, server_key, signed))
+        self._expected = b"v=" + b64encode(_hmac(self._mechanism, server_key, auth_message))
         return f"{without_proof},p={b64encode(proof).decode()}".encode()
 
     def check(self, server_final: bytes) -> None:
@@ -153,7 +153,7 @@ class ClientSession:
             raise ScramError("the server does not know the user's credentials")
 
 
-def _matched(pattern: re.Pattern[str], message: bytes) -> tuple[str, ...]:
+def _parse(pattern: re.Pattern[str], message: bytes) -> tuple[str, ...]:
     text = message[: MESSAGE_BYTES_MAX + 1].decode("utf-8", errors="replace")
     match = pattern.fullmatch(text) if len(message) <= MESSAGE_BYTES_MAX else None
     if match is None:

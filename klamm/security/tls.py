@@ -182,7 +182,7 @@ def _load_chain(context: ssl.SSLContext, config: TlsConfig, path: str) -> None:
         context.load_cert_chain(path)
 
 
-def _check_key(config: TlsConfig, key: bytes, own: "x509.Certificate") -> None:
+def _check_key(config: TlsConfig, key: bytes, certificate: "x509.Certificate") -> None:
     """gRPC would notice a wrong key only in each handshake.
 
     Raises:
@@ -192,11 +192,11 @@ def _check_key(config: TlsConfig, key: bytes, own: "x509.Certificate") -> None:
 
     # The key was validated when its file was read, which is slow for RSA.
     private_key = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True)
-    if private_key.public_key() != own.public_key():
+    if private_key.public_key() != certificate.public_key():
         raise StartError(
             f"ssl.keystore of {config.listener}: the private key in "
             f"{config.keystore_location or 'the configuration'} does not belong to the first "
-            f"certificate, {own.subject.rfc4514_string()}."
+            f"certificate, {certificate.subject.rfc4514_string()}."
         )
 
 
@@ -212,9 +212,9 @@ def _without_superseded(
     kept: list[x509.Certificate] = []
     by_subject: dict[bytes, list[x509.Certificate]] = {}
     for authority in sorted(authorities, key=rank, reverse=True):
-        namesakes = by_subject.setdefault(authority.subject.public_bytes(), [])
-        if not any(other.public_key() == authority.public_key() for other in namesakes):
-            namesakes.append(authority)
+        same_subject = by_subject.setdefault(authority.subject.public_bytes(), [])
+        if not any(other.public_key() == authority.public_key() for other in same_subject):
+            same_subject.append(authority)
             kept.append(authority)
     return kept
 
@@ -352,9 +352,9 @@ def _set_versions(context: ssl.SSLContext, config: TlsConfig) -> None:
         try:
             context.set_ciphers(":".join(config.ciphers))
         except ssl.SSLError:
-            kwargs = ",".join(config.ciphers)
+            ciphers = ",".join(config.ciphers)
             raise StartError(
-                f"ssl.cipher.suites={kwargs} of {config.listener}: OpenSSL supports none of them."
+                f"ssl.cipher.suites={ciphers} of {config.listener}: OpenSSL supports none of them."
             ) from None
 
 

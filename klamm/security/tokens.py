@@ -81,7 +81,7 @@ class TokenVerifier:
         self._clock = clock
         self._keys: dict[str | None, jwt.PyJWK] = {}
         self._fetched_ms: int | None = None
-        self._fetching = asyncio.Lock()
+        self._fetch_lock = asyncio.Lock()
 
     async def verify(self, token: str) -> Token:
         """Verify a token, and return whose it is.
@@ -112,9 +112,9 @@ class TokenVerifier:
 
     async def _key(self, name: str | None) -> "jwt.PyJWK":
         known = self._keys.get(name)
-        if known is not None and self._fetching.locked():
+        if known is not None and self._fetch_lock.locked():
             return known  # Valid, while an unknown key is fetched.
-        async with self._fetching:
+        async with self._fetch_lock:
             limit_ms = self._config.refresh_ms if name in self._keys else FETCH_AGAIN_MS
             if (
                 self._fetched_ms is None

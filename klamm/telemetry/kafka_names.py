@@ -91,13 +91,15 @@ class KafkaNames:
         idle = max(0.0, 1.0 - self._rate("cpu", time.process_time()))
         for name in IDLE:
             yield _gauge(name, idle)
-        yield from _disk()
+        yield from _disk_io_metrics()
 
     def _latency(self, family: Metric) -> Metric:
         """The average commit latency in ms, as in Kafka."""
-        of = {sample.name.removeprefix(family.name): sample.value for sample in family.samples}
-        seconds = self._rate(f"{family.name}_sum", of["_sum"])
-        count = self._rate(f"{family.name}_count", of["_count"])
+        by_suffix = {
+            sample.name.removeprefix(family.name): sample.value for sample in family.samples
+        }
+        seconds = self._rate(f"{family.name}_sum", by_suffix["_sum"])
+        count = self._rate(f"{family.name}_count", by_suffix["_count"])
         average_ms = 1_000 * seconds / count if count else 0.0
         return _gauge("kafka_server_raftmetrics_commit_latency_avg", average_ms)
 
@@ -110,8 +112,8 @@ class KafkaNames:
             earlier.popleft()
         if not earlier or now_s - earlier[-1][0] >= 1:
             earlier.append((now_s, value))
-        began_s, began = earlier[0]
-        return (value - began) / (now_s - began_s) if now_s > began_s else 0.0
+        began_s, first_value = earlier[0]
+        return (value - first_value) / (now_s - began_s) if now_s > began_s else 0.0
 
 
 def _total(family: Metric) -> float:
@@ -136,7 +138,7 @@ def _gauge(name: str, value: float) -> Metric:
     return metric
 
 
-def _disk() -> Iterator[Metric]:
+def _disk_io_metrics() -> Iterator[Metric]:
     """Bytes that this process has read and written; nothing on systems that do not count them."""
     try:
         lines = Path(f"/proc/{os.getpid()}/io").read_text().splitlines()

@@ -63,33 +63,43 @@ def _declare(
         registry.register(metric)
 
 
-def _nodes(where: Sequence[CollectorRegistry]) -> str:
-    if len(where) > 1:
+def _nodes(registries: Sequence[CollectorRegistry]) -> str:
+    if len(registries) > 1:
         return "all"
-    return "controllers" if CONTROLLER in where else "brokers"
+    return "controllers" if CONTROLLER in registries else "brokers"
 
 
 def _gauge(
-    where: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
+    registries: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
 ) -> Gauge:
     metric = Gauge(name, doc, labels, registry=None)
-    _declare(where, metric, MetricDefinition(name, "gauge", _nodes(where), kafka, labels, doc))
+    _declare(
+        registries, metric, MetricDefinition(name, "gauge", _nodes(registries), kafka, labels, doc)
+    )
     return metric
 
 
 def _counter(
-    where: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
+    registries: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
 ) -> Counter:
     metric = Counter(name, doc, labels, registry=None)
-    _declare(where, metric, MetricDefinition(name, "counter", _nodes(where), kafka, labels, doc))
+    _declare(
+        registries,
+        metric,
+        MetricDefinition(name, "counter", _nodes(registries), kafka, labels, doc),
+    )
     return metric
 
 
 def _histogram(
-    where: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
+    registries: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
 ) -> Histogram:
     metric = Histogram(name, doc, labels, registry=None, buckets=_LATENCY_BUCKETS_S)
-    _declare(where, metric, MetricDefinition(name, "histogram", _nodes(where), kafka, labels, doc))
+    _declare(
+        registries,
+        metric,
+        MetricDefinition(name, "histogram", _nodes(registries), kafka, labels, doc),
+    )
     return metric
 
 

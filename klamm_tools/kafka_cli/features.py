@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError
-from klamm.metadata.features import KNOWN, METADATA_VERSION, RELEASES
+from klamm.metadata.features import MAX_LEVELS, METADATA_VERSION, RELEASES
 from klamm_tools.kafka_cli import command, storage
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import SubcommandParser
@@ -87,7 +87,7 @@ def _levels(options: Namespace) -> dict[str, int]:
     if options.release_version is not None:
         if options.feature or options.metadata is not None:
             raise ToolError("Can not specify `release-version` with other feature flags.")
-        return KNOWN | {METADATA_VERSION: _level_of(options.release_version)}
+        return MAX_LEVELS | {METADATA_VERSION: _level_of(options.release_version)}
     if options.metadata is not None:
         levels[METADATA_VERSION] = _level_of(options.metadata)
     for text in options.feature:

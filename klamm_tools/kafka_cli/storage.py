@@ -18,22 +18,22 @@ from klamm.config.settings import Problems, Settings, resolve
 from klamm.directory import DataDirectory, InitialUsers, check_roles, parse_meta
 from klamm.metadata.features import (
     ALWAYS_ON,
-    KNOWN,
+    MAX_LEVELS,
     METADATA_VERSION,
-    METADATA_VERSION_LEVEL,
+    METADATA_VERSION_MAX,
     RELEASES,
 )
 from klamm_tools.kafka_cli import command, initial_users
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import SubcommandParser, attribute
 
-RELEASE = RELEASES[METADATA_VERSION_LEVEL]
+RELEASE = RELEASES[METADATA_VERSION_MAX]
 
 _KAFKA_RELEASE = re.compile(r"(3\.[3-9]|4\.\d+)(\.\d+|-IV\d+)?")
 _KAFKA_FEATURES = (*ALWAYS_ON, "streams.version")
 """Features whose level can be chosen in Kafka, but not in Klamm."""
 
-_LEVELS = KNOWN | ALWAYS_ON
+_LEVELS = MAX_LEVELS | ALWAYS_ON
 
 
 def main() -> None:
@@ -195,10 +195,12 @@ def _check_features(options: argparse.Namespace) -> None:
         if name in _KAFKA_FEATURES and number.isdecimal():
             state = "always on" if name in ALWAYS_ON else "not supported"
             command.no_effect(f"--feature {text}", f"this feature is {state} in Klamm")
-        elif name == METADATA_VERSION and number.isdecimal() and int(number) != KNOWN[name]:
+        elif name == METADATA_VERSION and number.isdecimal() and int(number) != MAX_LEVELS[name]:
             command.no_effect(f"--feature {text}", has_always)
-        elif _feature(text)[1] != KNOWN[name]:
-            raise ToolError(f"A new cluster has {name}={KNOWN[name]}: UpdateFeatures changes it.")
+        elif _feature(text)[1] != MAX_LEVELS[name]:
+            raise ToolError(
+                f"A new cluster has {name}={MAX_LEVELS[name]}: UpdateFeatures changes it."
+            )
 
 
 def _initial_controllers(

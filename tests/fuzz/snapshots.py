@@ -124,7 +124,7 @@ def _check_backup(body: bytes) -> bool:
 def _read_as(end: OffsetAndEpoch, body: bytes) -> MetadataImage:
     reader = SnapshotReader(end)
     for _, batch in iter_batches(body):
-        reader.take(batch)
+        reader.add_batch(batch)
     return reader.finish()
 
 
@@ -141,7 +141,7 @@ def _read(body: bytes) -> MetadataImage | None:
     size = 0
     try:
         for header, batch in iter_batches(body):
-            reader.take(batch)
+            reader.add_batch(batch)
             size += header.size_bytes
         return reader.finish() if size == len(body) else None
     except (CorruptSnapshotError, CorruptBatchError, UnknownRecordError):
@@ -163,13 +163,13 @@ def _is_whole(body: bytes) -> bool:
 
 def _check_again(image: MetadataImage) -> None:
     reader = SnapshotReader(ID)
-    reader.take(memoryview(HEADER))
+    reader.add_batch(memoryview(HEADER))
     at = Offset(header_of(HEADER).next_offset)
     for data, end in image_batches(image, base_offset=at, timestamp_ms=0):
         at = end
         if data:
-            reader.take(memoryview(data))
-    reader.take(memoryview(build_snapshot_footer(at, epoch=Epoch(ID.epoch), timestamp_ms=0)))
+            reader.add_batch(memoryview(data))
+    reader.add_batch(memoryview(build_snapshot_footer(at, epoch=Epoch(ID.epoch), timestamp_ms=0)))
     assert reader.finish() == image, "the image has changed after encoding and decoding"
 
 

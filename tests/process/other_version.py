@@ -41,7 +41,7 @@ def be_later() -> None:
     import klamm.directory
     from klamm.metadata import features
 
-    features.KNOWN[FEATURE] = 1
+    features.MAX_LEVELS[FEATURE] = 1
     _send_more()
 
     def encode(real: Any) -> Any:

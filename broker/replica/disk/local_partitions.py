@@ -38,7 +38,7 @@ from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.loss_verdict import Evidence, Standing
 from broker.replica.partition import Partition
 from klamm.common.errors import (
-    RAISE_LIMIT,
+    RAISE_LIMIT_ADVICE,
     ResourceShortageError,
     StartError,
     StorageError,
@@ -263,7 +263,7 @@ class LocalPartitions:
         except (OSError, ResourceShortageError) as error:
             if lacks_descriptor(error):
                 why = "The partitions on this broker need more open files than the limit allows."
-                raise StartError(f"{why} {RAISE_LIMIT}.") from error
+                raise StartError(f"{why} {RAISE_LIMIT_ADVICE}.") from error
             raise StartError(
                 f"The broker's directory cannot be loaded: {error}. Check the disk, and that the "
                 "user running the broker can read and write all files in it."

@@ -487,11 +487,11 @@ class FaultService:
             go_on()
         elif matched.fetched:
             go_on()
-            await asyncio.sleep(messages.MOMENT_S)
+            await asyncio.sleep(messages.CLIENT_REACTION_S)
             self.interrupt_applications(number)
         else:
             self.interrupt_applications(number)
-            await asyncio.sleep(messages.MOMENT_S)
+            await asyncio.sleep(messages.CLIENT_REACTION_S)
             go_on()
 
 

@@ -4,7 +4,7 @@ import asyncio
 import json
 import ssl
 
-from klamm.common.not_ready import Awaited, NotReady
+from klamm.common.not_ready import NotReady, WaitReason
 
 RESPONSE_BYTES_MAX = 65_536
 TIMEOUT_S = 1.0
@@ -45,8 +45,8 @@ def _reasons(body: bytes) -> tuple[NotReady, ...]:
     if not isinstance(response, dict) or not isinstance(response.get("reasons"), list):
         raise ValueError("not a valid /readyz response")
     # The tests of upgrades start nodes that send no codes.
-    codes = response.get("waits_for") or [Awaited.OTHER] * len(response["reasons"])
+    codes = response.get("waits_for") or [WaitReason.OTHER] * len(response["reasons"])
     return tuple(
-        NotReady(str(text), Awaited(code))
+        NotReady(str(text), WaitReason(code))
         for text, code in zip(response["reasons"], codes, strict=True)
     )

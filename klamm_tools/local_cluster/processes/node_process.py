@@ -16,7 +16,7 @@ from types import MappingProxyType
 
 from klamm import run_node
 from klamm.common.errors import CommandError, StartError
-from klamm.common.not_ready import Awaited, NotReady
+from klamm.common.not_ready import NotReady, WaitReason
 from klamm_tools.local_cluster.processes import credentials, forked_process
 from klamm_tools.local_cluster.processes.environment import node_environment
 from klamm_tools.local_cluster.processes.forked_process import ForkedProcess
@@ -192,12 +192,12 @@ class NodeProcess:
                         on_progress(obstacle())
                         return
                     awaited = [reason.waits_for for reason in reasons]
-                    if awaited == [Awaited.ADMINISTRATOR]:
+                    if awaited == [WaitReason.ADMINISTRATOR]:
                         on_progress(f"{self.name} is running, but {_joined(reasons)}.")
                         return
-                    if awaited == [Awaited.REPLICATION]:
+                    if awaited == [WaitReason.REPLICATION]:
                         return  # A test may have paused or cut off the leaders on purpose.
-                    if Awaited.LOGS in awaited and reasons != before:
+                    if WaitReason.LOGS in awaited and reasons != before:
                         limit.reschedule(loop.time() + timeout_s)
                     if reasons != reported and reasons and loop.time() >= next_progress_s:
                         next_progress_s = loop.time() + PROGRESS_INTERVAL_S

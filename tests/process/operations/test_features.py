@@ -16,7 +16,7 @@ from klamm.common.errors import ApiError, StartError
 from klamm.controller_client.client import ControllerClient
 from klamm.metadata.features import (
     METADATA_VERSION,
-    METADATA_VERSION_LEVEL,
+    METADATA_VERSION_MAX,
     METADATA_VERSION_MIN,
 )
 from klamm.v1 import admin_pb2 as admin
@@ -80,15 +80,13 @@ def by_kafka(bootstrap_servers: str) -> int:
     client = KafkaAdminClient(bootstrap_servers=bootstrap_servers)
     try:
         told = client.describe_features()[METADATA_VERSION]
-        assert told["supported"] == (METADATA_VERSION_MIN, METADATA_VERSION_LEVEL)
+        assert told["supported"] == (METADATA_VERSION_MIN, METADATA_VERSION_MAX)
         assert told["finalized_epoch"] > 0
-        done = client.update_features(
-            {METADATA_VERSION: METADATA_VERSION_LEVEL}, validate_only=True
-        )
+        done = client.update_features({METADATA_VERSION: METADATA_VERSION_MAX}, validate_only=True)
         assert done == {METADATA_VERSION: "OK"}
         limits = f"only supports {METADATA_VERSION} from {METADATA_VERSION_MIN} to "
         with pytest.raises(KafkaError, match=re.escape(limits)):
-            client.update_features({METADATA_VERSION: METADATA_VERSION_LEVEL + 1})
+            client.update_features({METADATA_VERSION: METADATA_VERSION_MAX + 1})
         lowest, highest = told["finalized"]
         assert lowest == highest
         return int(highest)
@@ -142,7 +140,7 @@ async def rolled(cluster: Cluster, versions: Versions) -> None:
 
 async def upgraded(cluster: Cluster) -> None:
     servers = cluster.cluster.bootstrap_servers
-    assert await asyncio.to_thread(by_kafka, servers) == METADATA_VERSION_LEVEL
+    assert await asyncio.to_thread(by_kafka, servers) == METADATA_VERSION_MAX
     assert await cluster.upgrade(validate_only=True) == 0
     assert await cluster.upgrade() == 0
     assert await cluster.upgrade() == 1

@@ -14,7 +14,7 @@ from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.common.errors import ApiError, CommandError, StartError, UnreachableError
-from klamm.common.not_ready import Awaited
+from klamm.common.not_ready import WaitReason
 from klamm_tools.admin_client.controllers import PAGE_SIZE
 from klamm_tools.admin_client.reachability import controllers_of
 from klamm_tools.local_cluster.host.remote import Link
@@ -202,7 +202,7 @@ def test_a_broker_can_come_back_before_the_majority(kafka: Cluster, fault: str) 
         kafka.restart("broker-1")
     reasons = asyncio.run(not_ready("127.0.0.1", kafka.layout.brokers[0].http_port))
     # A busy machine may delay the response.
-    assert reasons == NO_RESPONSE or all(why.waits_for is Awaited.REPLICATION for why in reasons)
+    assert reasons == NO_RESPONSE or all(why.waits_for is WaitReason.REPLICATION for why in reasons)
 
 
 def test_a_node_comes_back_when_its_last_block_ends(kafka: Cluster) -> None:

@@ -130,7 +130,7 @@ class PowerAfterChanges(Outlets):
 
     def _cancel(self) -> None:
         for place, account in self._ledgers:
-            if account.row.moves:
+            if account.row.is_reassigning:
                 self._alter(place, None)
 
     def _alter(self, place: Place, target: tuple[NodeId, ...] | None) -> None:

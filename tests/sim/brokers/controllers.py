@@ -28,7 +28,7 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.metadata import snapshot
 from klamm.metadata.delta import MetadataDelta
-from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL
+from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_MAX
 from klamm.metadata.image import BrokerImage, MetadataImage
 from klamm.metadata.records import (
     ConfigRecord,
@@ -77,7 +77,7 @@ class SimulatedControllers:
         self._failover = failover.Progress()
         self._topics = 0
         self._write(FeatureLevelRecord(name=FORMAT_KEY, level=FORMAT))
-        self._write(FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_LEVEL))
+        self._write(FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_MAX))
 
     @property
     def image(self) -> MetadataImage:

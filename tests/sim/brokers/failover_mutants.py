@@ -159,7 +159,7 @@ MUTANTS = (
     Mutant(
         "own pause counts against others",
         "a node that resumes finds its brokers silent and its followers behind",
-        _patch(RunningClock, "monotonic_ms", lambda self: self._machine.monotonic_ms()),
+        _patch(RunningClock, "monotonic_ms", lambda self: self._system_clock.monotonic_ms()),
         ALARMS,
     ),
     Mutant(

@@ -285,7 +285,9 @@ class Mismatches(Scenario):
         self.world.controllers.move(*name, replicas)
         await self._until(
             f"{name} has moved",
-            lambda: not any(place.row.moves for place in self._places() if place.name == name),
+            lambda: (
+                not any(place.row.is_reassigning for place in self._places() if place.name == name)
+            ),
         )
         await asyncio.sleep(0.2)
 
@@ -332,7 +334,7 @@ class Mismatches(Scenario):
         return None if found is None or found.leader is None else found
 
     def _is_in_sync(self, place: Place) -> bool:
-        is_full = len(place.row.isr) == len(place.row.replicas) and not place.row.moves
+        is_full = len(place.row.isr) == len(place.row.replicas) and not place.row.is_reassigning
         return is_full and self._leader(place) is not None
 
     def _directories(self, broker: SimBroker) -> list[str]:

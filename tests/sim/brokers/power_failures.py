@@ -163,7 +163,7 @@ class PowerFailures(Scenario):
             for replica in replicas
             if replica
         }
-        is_full = len(row.isr) == len(row.replicas) and not row.moves
+        is_full = len(row.isr) == len(row.replicas) and not row.is_reassigning
         return is_full and all(replicas) and len(states) == 1
 
     def _judge_logs(self, place: Place, account: Account, logs: list[Log]) -> None:

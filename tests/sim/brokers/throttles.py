@@ -215,7 +215,7 @@ class ThrottledMoves(Outages):
     async def _check_rate(self, window_s: float = WINDOW_S) -> None:
         """Watch the copy for a while. It may be off by one batch for each leader."""
         loop = self.world.loop
-        leaders = len({row.leader for row in self._moving() if row.moves})
+        leaders = len({row.leader for row in self._moving() if row.is_reassigning})
         rate = max(1, self._rate) * (leaders if self._sides == (Side.LEADER,) else 1)
         batches_bytes = leaders * (len(self._value) + HEADERS_BYTES)
         burst_bytes = rate * (BURST_MS + 2 * PORTION_MS) / 1_000 + batches_bytes

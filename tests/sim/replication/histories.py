@@ -195,9 +195,13 @@ KINDS = {
     "empty": Kind("the disk of broker {} is emptied", World.empty_disk, _may_replace),
     "new-disk": Kind("broker {} gets a new disk", World.new_disk, _may_replace),
     "move": Kind(
-        "a move to broker {} begins", World.move, lambda world, *_: not world.partition.moves
+        "a move to broker {} begins",
+        World.move,
+        lambda world, *_: not world.partition.is_reassigning,
     ),
-    "cancel": Kind("the move is cancelled", World.move, lambda world: world.partition.moves),
+    "cancel": Kind(
+        "the move is cancelled", World.move, lambda world: world.partition.is_reassigning
+    ),
     "elect": Kind("a person asks for an unclean election", World.elect, World.can_elect),
 }
 

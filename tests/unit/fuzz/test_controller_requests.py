@@ -58,7 +58,7 @@ def test_a_record_that_a_standby_misreads_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     next(attempts(ALLOCATE))  # The cluster is prepared without the bug.
-    serialized = codec._serialized
+    serialized = codec._serialize
 
     def with_other_ids(record: Any) -> bytes:
         message = codec.to_proto(record)
@@ -67,6 +67,6 @@ def test_a_record_that_a_standby_misreads_is_found(
         message.producer_ids.next_producer_id += 1
         return message.SerializeToString()
 
-    monkeypatch.setattr(codec, "_serialized", with_other_ids)
+    monkeypatch.setattr(codec, "_serialize", with_other_ids)
     with pytest.raises(AssertionError, match="a standby would replay"):
         list(attempts(ALLOCATE))

@@ -120,7 +120,7 @@ async def longest_step_s(broker: OneBroker, frame: bytes) -> float:
     that its own work is not measured.
     """
     await asyncio.sleep(0)  # Ends the step in which the caller has made the request.
-    event_loop.forget_steps()
+    event_loop.reset_longest_step()
     await asyncio.to_thread(_exchange, broker.listeners.ports["PLAINTEXT"], frame)
     await wait_until(lambda: broker.listeners.count == 0)
     return event_loop.longest_step_s()

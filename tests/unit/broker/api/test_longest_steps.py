@@ -83,7 +83,7 @@ def test_overlapping_patterns_get_their_assignment_without_holding_the_event_loo
             describe = message(ApiKey.CONSUMER_GROUP_DESCRIBE, {"group_ids": ["overlapping"]})
             with quick_collections():
                 await asyncio.sleep(0)
-                event_loop.forget_steps()
+                event_loop.reset_longest_step()
                 for number, pattern in enumerate(patterns):
                     member = {"member_id": f"m{number}", "subscribed_topic_regex": pattern}
                     join = message(key, {**group, **member, "topic_partitions": []})

@@ -9,7 +9,7 @@ from broker.quotas.clients import ClientQuotas
 from broker.quotas.connections import ConnectionQuotas
 from broker.quotas.rate import RATES_MAX, Rate, Rates, Windows
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.config.listeners import normal_address
+from klamm.config.listeners import normalize_address
 from klamm.metadata.delta import MetadataDelta
 from klamm.metadata.image import EMPTY
 from klamm.metadata.quotas import Client, entity
@@ -130,4 +130,4 @@ def test_the_total_connection_rate() -> None:
     [("::ffff:10.0.0.1", "10.0.0.1"), ("fe80::1%eth0", "fe80::1"), ("?", "?"), ("::1", "::1")],
 )
 def test_different_notations_of_an_address_are_the_same(host: str, address: str) -> None:
-    assert normal_address(host) == address
+    assert normalize_address(host) == address

@@ -17,7 +17,7 @@ from klamm.common.errors import (
     OverloadedError,
 )
 from klamm.common.ids import NodeId, Offset
-from klamm.metadata.features import METADATA_VERSION_LEVEL
+from klamm.metadata.features import METADATA_VERSION_MAX
 from klamm.metadata.image import PartitionImage, TopicImage
 from klamm.metadata.records import ResourceType
 from tests.deadline import DEADLINE_MS
@@ -360,7 +360,7 @@ async def test_the_first_leader_writes_the_metadata_version_once(world: ActiveWo
     """Kafka's testInsertBootstrapRecordsToEmptyLog."""
     await run_until(world, lambda: "metadata.version" in world.active.metadata.image.features)
     image = world.active.metadata.image
-    assert image.features["metadata.version"] == METADATA_VERSION_LEVEL
+    assert image.features["metadata.version"] == METADATA_VERSION_MAX
     assert image.features[FORMAT_KEY] == FORMAT
     assert dict(image.config(ResourceType.BROKER, "")) == {"min.insync.replicas": "1"}
     assert image.cluster_uid is not None

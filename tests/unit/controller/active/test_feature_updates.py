@@ -12,7 +12,7 @@ from klamm.common.errors import ApiError, ErrorCode, NotControllerError
 from klamm.common.ids import NodeId
 from klamm.metadata.features import (
     METADATA_VERSION,
-    METADATA_VERSION_LEVEL,
+    METADATA_VERSION_MAX,
     Supported,
     SupportedFeature,
     supported,
@@ -22,8 +22,8 @@ from tests.unit.controller.active.world import ActiveWorld
 from tests.unit.controller.fake_quorum import ME
 
 CAUSE = Cause(principal="User:a", request="UpdateFeatures")
-UPDATE = (FeatureUpdate(METADATA_VERSION, METADATA_VERSION_LEVEL),)
-CHANGE = FeatureChange(METADATA_VERSION, 0, METADATA_VERSION_LEVEL)
+UPDATE = (FeatureUpdate(METADATA_VERSION, METADATA_VERSION_MAX),)
+CHANGE = FeatureChange(METADATA_VERSION, 0, METADATA_VERSION_MAX)
 
 
 class Cluster(ActiveWorld):
@@ -67,7 +67,7 @@ async def test_a_level_is_finalized_when_it_is_committed(cluster: Cluster) -> No
     assert await cluster.update(validate_only=True) == (CHANGE,)
     assert METADATA_VERSION not in cluster.active.metadata.image.features
     assert await cluster.update() == (CHANGE,)
-    assert cluster.active.metadata.image.features[METADATA_VERSION] == METADATA_VERSION_LEVEL
+    assert cluster.active.metadata.image.features[METADATA_VERSION] == METADATA_VERSION_MAX
     headers = dict(cluster.quorum.proposals[-1][1][0].headers)
     assert headers["request"] == b"UpdateFeatures"
 

@@ -105,7 +105,7 @@ def proposed(view: View, *in_sync: int) -> tuple[View, isr.IsrResult]:
 
 def standing(view: View) -> tuple[object, ...]:
     now = partition(view)
-    return now.replicas, now.isr, now.leader, now.moves
+    return now.replicas, now.isr, now.leader, now.is_reassigning
 
 
 START = with_topic(cluster(BROKERS), ((1, 2), (1, 2), 1))
@@ -141,7 +141,7 @@ def test_a_reassignment_without_new_replicas_ends_at_once(
 ) -> None:
     view = moved(START, *target)
     assert partition(view).replicas == target
-    assert not partition(view).moves
+    assert not partition(view).is_reassigning
     assert (partition(view).leader, partition(view).leader_epoch) == (leader, epoch)
 
 

@@ -5,7 +5,7 @@ from uuid import UUID
 
 from controller.plan.view import View
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, supported
+from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_MAX, supported
 from klamm.metadata.image import PartitionImage
 from klamm.metadata.records import (
     BrokerRegistrationChangeRecord,
@@ -46,7 +46,7 @@ def cluster(
     brokers: Iterable[int] = (1, 2, 3),
     fenced: Iterable[int] = (),
     rack: bool = False,
-    level: int = METADATA_VERSION_LEVEL,
+    level: int = METADATA_VERSION_MAX,
 ) -> View:
     """Brokers, which are active except for `fenced`. With `rack`, broker n is in rack r{n % 3}."""
     view = View()

@@ -72,7 +72,7 @@ async def test_a_damaged_snapshot_is_refused_and_nothing_is_written() -> None:
 def _image(data: bytes, snapshot_id: OffsetAndEpoch) -> MetadataImage:
     reader = SnapshotReader(snapshot_id)
     for _, batch in iter_batches(data):
-        reader.take(batch)
+        reader.add_batch(batch)
     return reader.finish()
 
 

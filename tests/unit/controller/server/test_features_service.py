@@ -21,7 +21,7 @@ from klamm.common.ids import NodeId, Offset
 from klamm.common.persistent_map import Map
 from klamm.metadata.features import (
     METADATA_VERSION,
-    METADATA_VERSION_LEVEL,
+    METADATA_VERSION_MAX,
     METADATA_VERSION_MIN,
     TRANSACTION_VERSION,
     SupportedFeature,
@@ -202,7 +202,7 @@ async def test_describe_features_returns_finalized_and_supported_levels() -> Non
         (FORMAT_KEY, 0, FORMAT, FORMAT),
         ("kraft.version", 1, 1, 1),
         ("later.version", 3, 0, 0),
-        (METADATA_VERSION, 22, METADATA_VERSION_MIN, METADATA_VERSION_LEVEL),
+        (METADATA_VERSION, 22, METADATA_VERSION_MIN, METADATA_VERSION_MAX),
         ("share.version", 2, 1, 2),
         (TRANSACTION_VERSION, 0, 1, 2),
     ]

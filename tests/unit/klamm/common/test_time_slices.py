@@ -59,7 +59,7 @@ async def test_tasks_take_turns_in_order_although_one_is_cancelled() -> None:
 def test_the_longest_step_is_measured_in_cpu_time() -> None:
     async def work() -> None:
         await asyncio.sleep(0)
-        event_loop.forget_steps()
+        event_loop.reset_longest_step()
         for _ in range(4):
             use_up_a_turn()
         await asyncio.sleep(0)
@@ -68,5 +68,5 @@ def test_the_longest_step_is_measured_in_cpu_time() -> None:
     with asyncio.Runner(loop_factory=event_loop.new_event_loop) as runner:
         runner.run(work())
     assert event_loop.longest_step_s() >= 4 * TIME_SLICE_MS / 1_000
-    event_loop.forget_steps()
+    event_loop.reset_longest_step()
     assert event_loop.longest_step_s() == 0

@@ -7,9 +7,9 @@ from klamm.common.errors import UnknownRecordError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.metadata.codec import encode, to_proto
 from klamm.metadata.features import (
-    KNOWN,
+    MAX_LEVELS,
     METADATA_VERSION,
-    METADATA_VERSION_LEVEL,
+    METADATA_VERSION_MAX,
     METADATA_VERSION_MIN,
 )
 from klamm.metadata.image import EMPTY, MetadataImage
@@ -70,7 +70,7 @@ def test_an_unknown_record_stops_the_node() -> None:
 @pytest.mark.parametrize(
     ("name", "level", "said"),
     [
-        (METADATA_VERSION, METADATA_VERSION_LEVEL + 1, f"to {METADATA_VERSION_LEVEL}: run"),
+        (METADATA_VERSION, METADATA_VERSION_MAX + 1, f"to {METADATA_VERSION_MAX}: run"),
         (METADATA_VERSION, METADATA_VERSION_MIN - 1, f"from {METADATA_VERSION_MIN} to"),
         (FORMAT_KEY, FORMAT + 1, f"from {FORMAT} to {FORMAT}"),
         ("later.version", 1, "does not support the feature"),
@@ -82,7 +82,7 @@ def test_an_unknown_finalized_feature_stops_the_node(name: str, level: int, said
 
 
 @pytest.mark.parametrize(
-    ("name", "level"), [("later.version", 0), *((name, most) for name, most in KNOWN.items())]
+    ("name", "level"), [("later.version", 0), *((name, most) for name, most in MAX_LEVELS.items())]
 )
 def test_known_levels_and_removed_features_are_accepted(name: str, level: int) -> None:
     own_format = FeatureLevelRecord(name=FORMAT_KEY, level=FORMAT)
@@ -91,7 +91,7 @@ def test_known_levels_and_removed_features_are_accepted(name: str, level: int) -
 
 
 def test_a_log_that_does_not_name_its_format_stops_the_node() -> None:
-    first = FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_LEVEL)
+    first = FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_MAX)
     with pytest.raises(UnknownRecordError, match="has data format 0"):
         loaded(batch(*written(first)))
 
@@ -113,9 +113,9 @@ def header(version: int, *more: NewRecord) -> memoryview:
 def test_a_snapshot_of_a_later_format_does_not_count_as_damaged() -> None:
     """Otherwise, it would be set aside and fetched again forever."""
     snapshot_id = OffsetAndEpoch(Epoch(1), Offset(9))
-    SnapshotReader(snapshot_id).take(header(FORMAT))
+    SnapshotReader(snapshot_id).add_batch(header(FORMAT))
     with pytest.raises(UnknownRecordError, match=f"data format {FORMAT + 1}"):
-        SnapshotReader(snapshot_id).take(header(FORMAT + 1))
+        SnapshotReader(snapshot_id).add_batch(header(FORMAT + 1))
     key = control_key(ControlType.LEADER_CHANGE)[:2] + RAFT_OFFSETS_CONTROL.to_bytes(2)
     with pytest.raises(UnknownRecordError, match="type 99"):
-        SnapshotReader(snapshot_id).take(header(FORMAT, NewRecord(key=key, value=b"")))
+        SnapshotReader(snapshot_id).add_batch(header(FORMAT, NewRecord(key=key, value=b"")))

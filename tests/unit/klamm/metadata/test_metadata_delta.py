@@ -333,7 +333,7 @@ async def test_cancelled_waits_are_removed() -> None:
     for _ in range(50):
         with pytest.raises(TimeoutError):
             await loader.wait_for(Offset(99), 0)
-    assert len(loader._waiting) <= 1
+    assert len(loader._waiters) <= 1
     patient = asyncio.ensure_future(loader.wait_for(Offset(1), 1_000))
     await asyncio.sleep(0)
     with pytest.raises(TimeoutError):

@@ -29,7 +29,7 @@ def batches_of(data: bytes) -> Iterator[memoryview]:
 def read(data: bytes, snapshot_id: OffsetAndEpoch) -> MetadataImage:
     reader = SnapshotReader(snapshot_id)
     for batch in batches_of(data):
-        reader.take(batch)
+        reader.add_batch(batch)
     return reader.finish()
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from klamm.common.errors import StartError
 from klamm.config.listeners import Listener
-from klamm.net.listening import listening, warn_of_plain_text
+from klamm.net.listening import open_sockets, warn_of_plain_text
 
 HERE = (socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", 0))
 ELSEWHERE = (socket.AF_INET, socket.SOCK_STREAM, 0, "", ("203.0.113.1", 0))
@@ -26,7 +26,7 @@ def test_addresses_that_the_machine_lacks_are_ignored(
     at = Listener(name="PLAINTEXT", host="localhost", port=0, security_protocol="PLAINTEXT")
 
     async def bound() -> int:
-        sockets = await listening(at, backlog=1)
+        sockets = await open_sockets(at, backlog=1)
         for one_socket in sockets:
             one_socket.close()
         return len(sockets)

@@ -112,7 +112,7 @@ def as_described(partition: PartitionImage) -> Partition:
         partition.partition,
         target_of(partition),
         isr=partition.isr,
-        joining=partition.joining,
+        joining=partition.adding_to_target,
         leaving=partition.removing,
         has_leader=partition.leader != NO_NODE,
     )
@@ -145,7 +145,7 @@ def caught_up(view: View) -> View:
 
 def finishes(view: View, number: int, target: tuple[int, ...]) -> bool:
     after = partitions_of(caught_up(started(view, {number: target})))[number]
-    return not after.moves and set(after.replicas) == set(target)
+    return not after.is_reassigning and set(after.replicas) == set(target)
 
 
 @settings(max_examples=EXAMPLES)

@@ -76,7 +76,9 @@ def target(partition: PartitionImage) -> tuple[NodeId, ...]:
 async def finish(broker: OneBroker, topic: str, replicas: tuple[NodeId, ...] = ()) -> None:
     """End the reassignment of all partitions as soon as they have one: with its replicas, or with
     others."""
-    await wait_until(lambda: all(partition.moves for partition in partitions(broker, topic)))
+    await wait_until(
+        lambda: all(partition.is_reassigning for partition in partitions(broker, topic))
+    )
     found = broker.metadata.image.topics.named(topic)
     assert found is not None
     changes = []
@@ -109,7 +111,7 @@ async def test_a_broker_is_emptied(broker: OneBroker, go: Command) -> None:
     assert status == 0
     assert [move["to"] for move in moves] == [[1, 3], [1, 4], [1, 3], [1, 4]]
     assert moves[0] == {"topic": "orders", "partition": 0, "from": [1, 2], "to": [1, 3]}
-    assert not any(partition.moves for partition in partitions(broker, "orders"))
+    assert not any(partition.is_reassigning for partition in partitions(broker, "orders"))
 
 
 async def test_reassignments_are_listed_and_cancelled(broker: OneBroker, go: Command) -> None:
@@ -147,7 +149,9 @@ async def test_the_wait_survives_the_deletion_of_a_topic(broker: OneBroker, go: 
     """The new topic of the same name is on other brokers than the command has chosen."""
 
     async def recreate_one_and_finish_the_other() -> None:
-        await wait_until(lambda: all(partition.moves for partition in partitions(broker, "pay")))
+        await wait_until(
+            lambda: all(partition.is_reassigning for partition in partitions(broker, "pay"))
+        )
         delete(broker, "pay")
         write_topic(broker, "pay", PartitionImage(0, nodes(1, 2), nodes(1, 2), ME))
         await finish(broker, "orders")
@@ -262,4 +266,4 @@ async def test_invalid_arguments_are_refused(broker: OneBroker, go: Command) -> 
     ):
         code, _, told = await go(line)
         assert (code, why in " ".join(told.split())) == (status, True), told
-    assert not any(partition.moves for partition in partitions(broker, "orders"))
+    assert not any(partition.is_reassigning for partition in partitions(broker, "orders"))

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from klamm.quorum_status.wording import LOGS_LOST
+from klamm.quorum_status.wording import LOGS_LOST_ADVICE
 from klamm_tools.admin_client.kafka_client import _SEE_STATUS
 from klamm_tools.local_cluster.host.error_messages import for_tests
 from klamm_tools.local_cluster.processes.node_process import last_log_lines
@@ -43,7 +43,7 @@ async def test_a_mistake_names_its_argument(message: str) -> None:
         await MISTAKES[message](AsyncCluster())
 
 
-@pytest.mark.parametrize("message", [_SEE_STATUS, LOGS_LOST])
+@pytest.mark.parametrize("message", [_SEE_STATUS, LOGS_LOST_ADVICE])
 def test_no_command_is_advised(message: str) -> None:
     assert "`klamm " in message
     assert "`klamm " not in for_tests(message)
