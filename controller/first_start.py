@@ -59,7 +59,7 @@ def check_unformatted_directory(config: ControllerConfig, path: Path, files: Fil
         if config.node_id in voters and is_new(files, path):
             mark_new_disk(files, path)
     except OSError as error:
-        raise _not_writable(path, error) from error
+        raise _not_writable_error(path, error) from error
 
 
 async def use_initial_controllers(
@@ -82,7 +82,7 @@ async def use_initial_controllers(
         if is_first_start and len(voters) > 1:
             mark_new_disk(files, path)
     except OSError as error:
-        raise _not_writable(path, error) from error
+        raise _not_writable_error(path, error) from error
     if is_first_start and len(voters) == 1 and await _does_cluster_exist(config):
         _log.warning(
             "formatted to start a new cluster, but the cluster already exists: starting as an "
@@ -115,7 +115,7 @@ async def _does_cluster_exist(config: ControllerConfig) -> bool:
     return any(await asyncio.gather(*probes))
 
 
-def _not_writable(path: Path, error: OSError) -> StartError:
+def _not_writable_error(path: Path, error: OSError) -> StartError:
     return StartError(
         f"The data directory {path} cannot be created or written: {error.strerror or error}. "
         "Choose another directory, or give the user running the node write access."

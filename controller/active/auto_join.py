@@ -51,7 +51,7 @@ class AutoJoin:
 
         A disk is silent if it has stopped fetching. NO_EPOCH if the attempt did not find it silent.
         """
-        self.obstacle = ""
+        self.last_error = ""
         """Why the last attempt to join failed, or an empty string if it did not fail."""
 
     @property
@@ -59,13 +59,13 @@ class AutoJoin:
         """Whether this controller still needs to join. A removed controller never rejoins."""
         voters = self._quorum.voters
         me = self._config.raft.key
-        return not voters.admits(me) and me not in voters.removed
+        return not voters.has_voter(me) and me not in voters.removed
 
     def no_vote(self) -> NoVote | None:
         """Return why this controller has not joined yet, or None if it is not trying to join."""
         if not self.is_pending:
             return None
-        return NoVote(reason=NoVoteReason.JOINING, detail=self.obstacle)
+        return NoVote(reason=NoVoteReason.JOINING, detail=self.last_error)
 
     async def run(self) -> None:
         """Join the voters whenever that is necessary, until cancelled."""
@@ -78,12 +78,12 @@ class AutoJoin:
         if not self.is_pending or self._quorum.leader == NO_NODE:
             return
         try:
-            obstacle = await self._join()
+            last_error = await self._join()
         except KlammError as error:
-            obstacle = str(error)
-        if obstacle and obstacle != self.obstacle:
-            _log.warning("cannot join the voter set yet", reason=obstacle)
-        self.obstacle = obstacle
+            last_error = str(error)
+        if last_error and last_error != self.last_error:
+            _log.warning("cannot join the voter set yet", reason=last_error)
+        self.last_error = last_error
 
     async def _join(self) -> str:
         """Ask the leader to make this controller a voter. Return "" or a reason to try again later.
@@ -92,18 +92,18 @@ class AutoJoin:
             KlammError: The leader rejected the change or did not respond.
         """
         raft = self._config.raft
-        described = await self._quorum.describe(self._config.request_timeout_ms)
-        if described.responder_id != described.leader_id:
+        description = await self._quorum.describe(self._config.request_timeout_ms)
+        if description.responder_id != description.leader_id:
             return "the leader is not responding"
         me = voter_to_wire(
             Voter(node_id=raft.me, directory_id=raft.directory_id, endpoint=raft.endpoint)
         )
-        disks = {voter.node_id: voter.directory_id for voter in described.current_voters}
+        disks = {voter.node_id: voter.directory_id for voter in description.current_voters}
         if disks.get(raft.me) == me.directory_id:
             return ""  # We are already a voter, but have not fetched that Voters record yet.
         request = ChangeVotersRequest(add=me, timeout_ms=CHANGE_TIMEOUT_MS)
         if raft.me in disks:
-            if not self._is_former_disk_gone(described):
+            if not self._is_former_disk_gone(description):
                 return f"voter {raft.me} has a different disk, which may still be in use"
             request.replace.CopyFrom(me)
         addresses = [voter.address for voter in self._quorum.peers if voter.node_id != raft.me]
@@ -117,7 +117,7 @@ class AutoJoin:
         _log.info("joined the voter set", replaced_a_disk=raft.me in disks)
         return ""
 
-    def _is_former_disk_gone(self, described: DescribeQuorumResponse) -> bool:
+    def _is_former_disk_gone(self, description: DescribeQuorumResponse) -> bool:
         """Whether the existing voter with our node id has been silent for a whole fetch timeout.
 
         This check keeps a second process with the same id from evicting a healthy voter. Every
@@ -126,11 +126,11 @@ class AutoJoin:
         """
         raft = self._config.raft
         fetched_ms = {
-            voter.node_id: voter.last_fetch_timestamp_ms for voter in described.current_voters
+            voter.node_id: voter.last_fetch_timestamp_ms for voter in description.current_voters
         }
         # The leader reports its current time as its own last fetch.
         now_ms = max(fetched_ms.values())
         is_silent = now_ms - fetched_ms[raft.me] > raft.fetch_timeout_ms
         before = self._silent_in_epoch
-        self._silent_in_epoch = Epoch(described.leader_epoch) if is_silent else NO_EPOCH
-        return is_silent and before == described.leader_epoch
+        self._silent_in_epoch = Epoch(description.leader_epoch) if is_silent else NO_EPOCH
+        return is_silent and before == description.leader_epoch

@@ -243,26 +243,33 @@ class BackgroundTasks:
 
         def lost(view: View) -> dict[NodeId, bool]:
             """Map the id of each broker that should be fenced to whether it is disconnected."""
-            known = view.image.brokers
-            ids = self._detector.lost(known, self._clock.monotonic_ms())
+            registered = view.image.brokers
+            ids = self._detector.lost(registered, self._clock.monotonic_ms())
             return {
-                broker_id: self._detector.is_disconnected(known[broker_id]) for broker_id in ids
+                broker_id: self._detector.is_disconnected(registered[broker_id])
+                for broker_id in ids
             }
 
-        gone = lost(self._metadata.pending)
+        is_disconnected_by_id = lost(self._metadata.pending)
 
         def make_decision(view: View, _: Offset) -> Decision[None]:
-            nonlocal gone
-            gone = lost(view)
-            decision = brokers.fence(view, tuple(gone))
-            if gone:
-                _log.info("fencing lost brokers", brokers=",".join(map(str, gone)))
+            nonlocal is_disconnected_by_id
+            is_disconnected_by_id = lost(view)
+            decision = brokers.fence(view, tuple(is_disconnected_by_id))
+            if is_disconnected_by_id:
+                _log.info("fencing lost brokers", brokers=",".join(map(str, is_disconnected_by_id)))
             return decision
 
-        request = PeriodicTask.FENCE_BROKER if any(gone.values()) else "FenceSilentBroker"
+        request = (
+            PeriodicTask.FENCE_BROKER
+            if any(is_disconnected_by_id.values())
+            else "FenceSilentBroker"
+        )
         await self._decide(request, make_decision)
-        metrics.CONTROLLER_SESSIONS_LOST.inc(sum(gone.values()))
-        metrics.CONTROLLER_HEARTBEATS_TIMED_OUT.inc(len(gone) - sum(gone.values()))
+        metrics.CONTROLLER_SESSIONS_LOST.inc(sum(is_disconnected_by_id.values()))
+        metrics.CONTROLLER_HEARTBEATS_TIMED_OUT.inc(
+            len(is_disconnected_by_id) - sum(is_disconnected_by_id.values())
+        )
 
     async def _continue_failover(self) -> None:
         """Decide and commit the next part of a failover, if any changes remain."""

@@ -24,7 +24,7 @@ class ProducerIdAllocator:
     ) -> Decision[producer_ids.Block]:
         """Allocate a block of producer ids. See `producer_ids.allocate`."""
         if self._first_id is None:
-            self._first_id = producer_ids.first_of_leadership(
+            self._first_id = producer_ids.first_id_after_election(
                 view.image.next_producer_id, self._clock.wall_ms(), self._rng.randrange
             )
         return producer_ids.allocate(view, broker_id, broker_epoch, self._first_id)

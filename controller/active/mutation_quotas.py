@@ -55,7 +55,7 @@ class MutationQuotas:
 
     def take(self, limit: Limit, partitions: int) -> None:
         """Take one token for each partition; a negative number returns tokens."""
-        tokens, at_ms = self._now(limit)
+        tokens, at_ms = self._current_bucket(limit)
         if limit.shared_by not in self._buckets and len(self._buckets) >= BUCKETS_MAX:
             by_tokens = sorted(
                 self._buckets.items(), key=lambda owner_and_bucket: owner_and_bucket[1].tokens
@@ -65,9 +65,9 @@ class MutationQuotas:
 
     def wait_ms(self, limit: Limit) -> int:
         """Return how long the client must wait until its token balance is no longer negative."""
-        return throttle_ms(-self._now(limit).tokens, limit.value)
+        return throttle_ms(-self._current_bucket(limit).tokens, limit.value)
 
-    def _now(self, limit: Limit) -> Bucket:
+    def _current_bucket(self, limit: Limit) -> Bucket:
         bucket = self._buckets.get(limit.shared_by)
         return refilled(bucket, limit.value, self._window_s, self._clock.monotonic_ms())
 

@@ -48,25 +48,25 @@ class PortProbes:
     async def _probe(self, broker: BrokerImage, ended: asyncio.Event) -> None:
         endpoint = broker.endpoints[0]  # The inter-broker listener.
         while True:
-            moved = asyncio.create_task(dns_watch.wait_address_change(endpoint.host))
+            address_changed = asyncio.create_task(dns_watch.wait_address_change(endpoint.host))
             closed = asyncio.create_task(ended.wait())
             try:
-                ip = await self._try(broker, endpoint.host)
+                ip = await self._probe_once(broker, endpoint.host)
                 if ip is not None:
                     self._detector.on_port_accepted(broker)
-                await asyncio.wait((moved, closed), return_when=asyncio.FIRST_COMPLETED)
-                if not moved.done():
+                await asyncio.wait((address_changed, closed), return_when=asyncio.FIRST_COMPLETED)
+                if not address_changed.done():
                     break
             finally:
-                moved.cancel()
+                address_changed.cancel()
                 closed.cancel()
         for pause_ms in PROBE_PAUSES_MS:
             await asyncio.sleep(pause_ms / 1_000)
             if ip is None or broker.broker_epoch in self._connections:
                 return
-            ip = await self._try(broker, ip)
+            ip = await self._probe_once(broker, ip)
 
-    async def _try(self, broker: BrokerImage, host: str) -> str | None:
+    async def _probe_once(self, broker: BrokerImage, host: str) -> str | None:
         """Probe the broker's port, and return its IP address if it accepts the connection."""
         try:
             return await _connect(host, broker.endpoints[0].port)
@@ -87,6 +87,8 @@ async def _connect(host: str, port: int) -> str:
         OSError: The connection failed or timed out.
     """
     async with asyncio.timeout(PROBE_TIMEOUT_MS / 1_000):
-        made, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
-    made.close()
-    return str((made.get_extra_info("peername") or (host,))[0])
+        transport, _ = await asyncio.get_running_loop().create_connection(
+            asyncio.Protocol, host, port
+        )
+    transport.close()
+    return str((transport.get_extra_info("peername") or (host,))[0])

@@ -25,7 +25,7 @@ from controller.plan.retention import (
     snapshot_to_trim_to,
     snapshot_to_trim_to_when_full,
 )
-from controller.quorum.control_records import snapshot_pieces
+from controller.quorum.control_records import encode_snapshot
 from controller.quorum.quorum import Quorum
 from klamm.common.clock import Clock
 from klamm.common.errors import KlammError
@@ -91,7 +91,7 @@ class Snapshots:
         self._clock = clock
         self._rng = rng
         self._now_ns = now_ns
-        self._trigger = self._draw()
+        self._trigger = self._new_trigger()
         self._since_bytes = 0
         self._since_ms = clock.monotonic_ms()
         self._last_loaded = 0
@@ -108,7 +108,7 @@ class Snapshots:
         return self._clock.monotonic_ms() - self._since_ms
 
     @property
-    def loaded(self) -> int:
+    def loaded_count(self) -> int:
         """How many snapshots this controller has loaded, at startup or from a leader."""
         return self._metadata.loader.snapshots_loaded
 
@@ -165,20 +165,20 @@ class Snapshots:
         began_ms = self._clock.monotonic_ms()
         part = self._quorum.snapshot_files.create(point.snapshot_id)
         try:
-            pieces = snapshot_pieces(
+            batches = encode_snapshot(
                 image,
                 point.voters,
                 last_timestamp_ms=timestamp_ms,
                 timestamp_ms=self._clock.wall_ms(),
             )
-            await self._write_pieces(part, pieces)
+            await self._write_batches(part, batches)
             size_bytes = part.position
             await _in_thread(part.finish)
         except BaseException:
             part.abandon()
             raise
         self._timestamps[point.snapshot_id] = timestamp_ms
-        self._quorum.snapshot_written(point.snapshot_id, size_bytes)
+        self._quorum.on_snapshot_written(point.snapshot_id, size_bytes)
         _log.info(
             "snapshot written",
             file=format_name(point.snapshot_id),
@@ -191,39 +191,39 @@ class Snapshots:
         """Trim the log and delete old snapshots according to `controller.plan.retention`."""
         full = self._is_disk_full or self._quorum.is_full()
         self._is_disk_full = False
-        held = self._quorum.snapshots
-        if len(held) < 2 and not full:
+        snapshots = self._quorum.snapshots
+        if len(snapshots) < 2 and not full:
             return
-        known = {
+        timestamps = {
             snapshot.snapshot_id: await self._timestamp_ms(snapshot.snapshot_id)
-            for snapshot in held
+            for snapshot in snapshots
         }
-        self._timestamps = known
+        self._timestamps = timestamps
         damaged = self._quorum.damaged_snapshots
-        kept = [
+        stored = [
             StoredSnapshot(
                 snapshot_id=snapshot.snapshot_id,
                 size_bytes=snapshot.size_bytes,
-                last_timestamp_ms=known[snapshot.snapshot_id],
+                last_timestamp_ms=timestamps[snapshot.snapshot_id],
                 damaged=snapshot.snapshot_id in damaged,
             )
-            for snapshot in held
+            for snapshot in snapshots
         ]
         if full:
-            begin = snapshot_to_trim_to_when_full(kept)
+            trim_to = snapshot_to_trim_to_when_full(stored)
         else:
-            begin = snapshot_to_trim_to(
-                kept,
+            trim_to = snapshot_to_trim_to(
+                stored,
                 self._quorum.log_bytes,
                 now_ms=self._clock.wall_ms(),
                 retention_bytes=self._config.metadata_max_retention_bytes,
                 retention_ms=self._config.metadata_max_retention_ms,
             )
-        if begin is None or begin.offset <= self._quorum.log_start_offset:
+        if trim_to is None or trim_to.offset <= self._quorum.log_start_offset:
             return
-        if self._quorum.trim(begin):
+        if self._quorum.trim(trim_to):
             _log.info(
-                "the metadata log now starts at a later snapshot", offset=begin.offset, full=full
+                "the metadata log now starts at a later snapshot", offset=trim_to.offset, full=full
             )
         else:
             _log.info("keeping a snapshot that is being downloaded")
@@ -242,42 +242,42 @@ class Snapshots:
     @property
     def _latest_bytes(self) -> int:
         """The size of the last snapshot; 0 if there is none."""
-        held = self._quorum.snapshots
-        return held[-1].size_bytes if held else 0
+        snapshots = self._quorum.snapshots
+        return snapshots[-1].size_bytes if snapshots else 0
 
     def _reset_trigger(self, loaded_bytes: int) -> None:
         self._since_bytes = loaded_bytes
         self._since_ms = self._clock.monotonic_ms()
-        self._trigger = self._draw()
+        self._trigger = self._new_trigger()
 
-    def _draw(self) -> Trigger:
+    def _new_trigger(self) -> Trigger:
         return Trigger(
             bytes_max=self._config.metadata_log_max_record_bytes_between_snapshots,
             interval_ms=self._config.metadata_log_max_snapshot_interval_ms,
-            spread=self._rng.random(),
+            jitter=self._rng.random(),
         )
 
-    async def _write_pieces(self, part: PartFile, pieces: Iterator[tuple[bytes, Offset]]) -> None:
+    async def _write_batches(self, part: PartFile, batches: Iterator[tuple[bytes, Offset]]) -> None:
         began_ns = self._now_ns()
         slice_us = ENCODE_US_MAX
-        waiting = bytearray()
+        buffer = bytearray()
         failover_paused_ms = 0
-        for piece, _ in pieces:
-            waiting += piece
-            if self._now_ns() - began_ns < slice_us * 1_000 and len(waiting) < SYNC_BYTES:
+        for batch, _ in batches:
+            buffer += batch
+            if self._now_ns() - began_ns < slice_us * 1_000 and len(buffer) < SYNC_BYTES:
                 continue
             paused_ms = self._clock.monotonic_ms()
             loaded_bytes = self._metadata.loader.loaded_bytes
-            if len(waiting) >= SYNC_BYTES:
-                await _in_thread(part.append, bytes(waiting))
+            if len(buffer) >= SYNC_BYTES:
+                await _in_thread(part.append, bytes(buffer))
                 await _in_thread(part.sync)
-                waiting.clear()
+                buffer.clear()
             await asyncio.sleep(PAUSE_MS / 1_000)
-            times = max(1, (self._clock.monotonic_ms() - paused_ms) // PAUSE_MS)
+            stretch_factor = max(1, (self._clock.monotonic_ms() - paused_ms) // PAUSE_MS)
             failover_paused_ms = await self._pause_for_failover(loaded_bytes, failover_paused_ms)
             began_ns = self._now_ns()
-            slice_us = min(times * ENCODE_US_MAX, BUSY_ENCODE_US_MAX)
-        await _in_thread(part.append, bytes(waiting))
+            slice_us = min(stretch_factor * ENCODE_US_MAX, BUSY_ENCODE_US_MAX)
+        await _in_thread(part.append, bytes(buffer))
 
     async def _pause_for_failover(self, loaded_bytes: int, waited_ms: int) -> int:
         """Pause for as long as large decisions keep being committed; see `retention.should_pause`.

@@ -56,7 +56,7 @@ class VoterUpdater:
             if self._quorum.leader != self._quorum.node_id or known is None:
                 continue
             voter = Voter(node_id=key.node_id, directory_id=key.directory_id, endpoint=endpoint)
-            if not voters.admits(key):
+            if not voters.has_voter(key):
                 continue
             if known.endpoint != endpoint:
                 await self._update(voter, endpoint)

@@ -96,7 +96,7 @@ def alter_acls(
     records = []
     results = []
     for entry in added:
-        result = _result(entry)
+        result = _validate_acl(entry)
         if result.error is ErrorCode.NONE and entry not in acls:
             if len(acls) < STORED_ACLS_MAX:
                 acls = acls.set(entry, None)
@@ -105,12 +105,12 @@ def alter_acls(
                 why = f"the cluster already has the maximum of {STORED_ACLS_MAX} ACLs; use prefixes"
                 result = AclResult(ErrorCode.POLICY_VIOLATION, why)
         results.append(result)
-    gone = _matching(acls, deleted)
-    removed = dict.fromkeys(entry for acl in gone for entry in acl.entries)
+    deleted_by_filter = _matching(acls, deleted)
+    removed = dict.fromkeys(entry for acl in deleted_by_filter for entry in acl.entries)
     records += [AccessControlEntryRecord(entry, removed=True) for entry in removed]
     if check and any(record.entry.resource_type is AclResourceType.CLUSTER for record in records):
         check(view.image.acls, acls.update({}, removed))
-    return Decision(tuple(records), (tuple(results), tuple(gone)))
+    return Decision(tuple(records), (tuple(results), tuple(deleted_by_filter)))
 
 
 def _matching(
@@ -122,8 +122,8 @@ def _matching(
         ApiError: INVALID_REQUEST: COMPARISONS_MAX or DELETED_MAX would be exceeded.
     """
     by_name: dict[str | None, list[AccessControlEntry]] = defaultdict(list)
-    every = tuple(acls) if filters else ()
-    for entry in every:
+    all_acls = tuple(acls) if filters else ()
+    for entry in all_acls:
         by_name[entry.resource_name].append(entry)
     found = list[DeletedAcls]()
     comparisons = 0
@@ -133,13 +133,13 @@ def _matching(
             acl_filter.resource_name is not None
             and acl_filter.pattern_type is not PatternType.MATCH
         )
-        candidates = by_name.get(acl_filter.resource_name, ()) if has_name else every
+        candidates = by_name.get(acl_filter.resource_name, ()) if has_name else all_acls
         comparisons += len(candidates)
         if found and comparisons > COMPARISONS_MAX:
             raise ApiError(
                 ErrorCode.INVALID_REQUEST,
-                f"matching {len(filters)} filters against {len(every)} ACLs is too costly for one "
-                "request: send fewer filters, or name a resource in each",
+                f"matching {len(filters)} filters against {len(all_acls)} ACLs is too costly for "
+                "one request: send fewer filters, or name a resource in each",
             )
         matches = [entry for entry in candidates if matches_filter(entry, acl_filter)]
         match_count += len(matches)
@@ -161,20 +161,20 @@ def alter_scram(view: View, changes: Sequence[ScramChange]) -> Decision[tuple[Sc
     records: list[UserScramCredentialRecord] = []
     results: list[ScramResult] = []
     capacity = max(0, STORED_CREDENTIALS_MAX - len(view.image.scram))
-    for user, of_user in by_user.items():
-        result = _refusal(view, of_user)
-        new_count = sum(change.user not in view.image.scram for change in of_user)
+    for user, user_changes in by_user.items():
+        result = _validate_scram_changes(view, user_changes)
+        new_count = sum(change.user not in view.image.scram for change in user_changes)
         if result.error is ErrorCode.NONE and new_count > capacity:
             why = f"the cluster can store at most {STORED_CREDENTIALS_MAX} SCRAM credentials"
             result = ScramResult(user, ErrorCode.POLICY_VIOLATION, why)
         if result.error is ErrorCode.NONE:
             capacity -= new_count
-            records += [UserScramCredentialRecord(*change) for change in of_user]
+            records += [UserScramCredentialRecord(*change) for change in user_changes]
         results.append(result)
     return Decision(tuple(records), tuple(results))
 
 
-def _result(entry: AccessControlEntry) -> AclResult:
+def _validate_acl(entry: AccessControlEntry) -> AclResult:
     why = next(_violations(entry), None)
     return AclResult() if why is None else AclResult(ErrorCode.INVALID_REQUEST, why)
 
@@ -182,12 +182,12 @@ def _result(entry: AccessControlEntry) -> AclResult:
 def _violations(entry: AccessControlEntry) -> Iterator[str]:
     if entry.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
         yield f"Invalid patternType {entry.pattern_type.name}"
-    for name, number in (
+    for name, member in (
         ("resourceType", entry.resource_type),
         ("operation", entry.operation),
         ("permissionType", entry.permission),
     ):
-        if number.name == "ANY":
+        if member.name == "ANY":
             yield f"Invalid {name} ANY"
     if entry.resource_type is AclResourceType.CLUSTER and entry.resource_name != CLUSTER:
         yield f"The only valid name for the CLUSTER resource is {CLUSTER}"
@@ -208,7 +208,7 @@ def _violations(entry: AccessControlEntry) -> Iterator[str]:
             yield f"Invalid CIDR notation '{entry.host}': {error}"
 
 
-def _refusal(view: View, changes: Iterable[ScramChange]) -> ScramResult:
+def _validate_scram_changes(view: View, changes: Iterable[ScramChange]) -> ScramResult:
     """Validate one user's changes. The result holds Kafka's error, or ErrorCode.NONE."""
     seen = set()
     name = ""

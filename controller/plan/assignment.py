@@ -52,16 +52,16 @@ class Assignment(NamedTuple):
         """
         if not (self.adding or self.removing):
             return self, isr
-        joining = excluding(self.adding, self.removing)
-        awaited = self.target if len(joining) < len(self.removing) else joining
-        if not set(awaited) <= set(isr):
+        new_replicas = excluding(self.adding, self.removing)
+        required = self.target if len(new_replicas) < len(self.removing) else new_replicas
+        if not set(required) <= set(isr):
             return self, isr
         return Assignment(self.target), excluding(isr, self.removing)
 
 
-def excluding(ids: Collection[NodeId], gone: Collection[NodeId]) -> Nodes:
-    """Return `ids` without those in `gone`, in linear time even for a hundred replicas."""
-    if not ids or not gone:
+def excluding(ids: Collection[NodeId], removed: Collection[NodeId]) -> Nodes:
+    """Return `ids` without those in `removed`, in linear time even for a hundred replicas."""
+    if not ids or not removed:
         return tuple(ids)
-    excluded = set(gone)
+    excluded = set(removed)
     return tuple([node_id for node_id in ids if node_id not in excluded])

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from controller.plan import conditions, placement
 from controller.plan.assignment import Assignment
-from controller.plan.decision import Charge, Decision, Draw, no_quota
+from controller.plan.decision import Charge, Decision, RandRange, no_quota
 from controller.plan.partition_leaders import active_brokers
 from controller.plan.topics import (
     RequestSize,
@@ -46,7 +46,7 @@ class CreatePartitionsResult:
 def create(
     view: View,
     requested: tuple[MorePartitions, ...],
-    draw: Draw,
+    randrange: RandRange,
     charge: Charge = no_quota,
     *,
     validate_only: bool = False,
@@ -56,7 +56,7 @@ def create(
 
     For `if_unchanged_since`, see `conditions`.
     """
-    times = Counter(request.name for request in requested)
+    name_counts = Counter(request.name for request in requested)
     records: list[MetadataRecord] = []
     results: list[CreatePartitionsResult] = []
     size = RequestSize()
@@ -66,7 +66,7 @@ def create(
     for request in requested:
         try:
             conditions.check(view, request.name, if_unchanged_since)
-            if times[request.name] > 1:
+            if name_counts[request.name] > 1:
                 raise ApiError(
                     ErrorCode.INVALID_REQUEST, f"duplicate topic {request.name!r} in the request"
                 )
@@ -75,7 +75,7 @@ def create(
                 raise ApiError(
                     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {request.name!r} does not exist"
                 )
-            replicas = _replicas(view, usable, topic, request, size, draw)
+            replicas = _replicas(view, usable, topic, request, size, randrange)
             size.add(replicas)
             charge(len(replicas))
         except ApiError as error:
@@ -85,7 +85,7 @@ def create(
             continue
         existing_count = len(topic.partitions)
         new = (
-            _after_restores(new_partition(active, number, assignment), topic)
+            _with_restored_epoch(new_partition(active, number, assignment), topic)
             for number, assignment in enumerate(replicas, existing_count)
         )
         records.append(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(new)))
@@ -95,7 +95,7 @@ def create(
     return Decision(() if validate_only else tuple(records), tuple(results))
 
 
-def _after_restores(new: PartitionImage, topic: TopicImage) -> PartitionImage:
+def _with_restored_epoch(new: PartitionImage, topic: TopicImage) -> PartitionImage:
     """Start a new partition at a high leader epoch if its topic was restored from a backup.
 
     The same partition may have been added before, after the backup was taken, and brokers may still
@@ -112,30 +112,30 @@ def _replicas(
     topic: TopicImage,
     request: MorePartitions,
     size: RequestSize,
-    draw: Draw,
+    randrange: RandRange,
 ) -> list[tuple[NodeId, ...]]:
     existing_count = len(topic.partitions)
-    more = request.num_partitions - len(topic.partitions)
+    added_count = request.num_partitions - len(topic.partitions)
     if topic.name in COORDINATORS_TOPICS:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,
             f"cannot add partitions to {topic.name}: {COORDINATORS_TOPICS[topic.name]}",
         )
-    if more <= 0:
+    if added_count <= 0:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,
             f"The topic {topic.name} currently has {existing_count} partition(s); "
             f"{request.num_partitions} would not be an increase.",
         )
     factor = len(Assignment.from_partition(topic.partitions[0]).target)
-    size.check(more, factor)
+    size.check(added_count, factor)
     if not request.assignments:
-        return placement.place(usable, more, factor, draw)
-    if len(request.assignments) != more:
+        return placement.place(usable, added_count, factor, randrange)
+    if len(request.assignments) != added_count:
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-            f"{more} partitions are being added, but {len(request.assignments)} assignments were "
-            "given",
+            f"{added_count} partitions are being added, but {len(request.assignments)} assignments "
+            "were given",
         )
     for number, brokers in enumerate(request.assignments, existing_count):
         check_assigned(view, number, brokers, factor)

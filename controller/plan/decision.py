@@ -7,8 +7,8 @@ from klamm.metadata.records import MetadataRecord
 
 Result = TypeVar("Result")
 
-Draw = Callable[[int], int]
-"""A source of random numbers: `draw(n)` is uniform in [0, n)."""
+RandRange = Callable[[int], int]
+"""A source of random numbers: `randrange(n)` is uniform in [0, n)."""
 
 Charge = Callable[[int], None]
 """A function that charges n created or deleted partitions to the client's quota. It raises

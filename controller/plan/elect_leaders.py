@@ -65,9 +65,9 @@ def elect(
                 raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
             partition = topic.partitions[number]
             if kind is ElectionType.PREFERRED:
-                may_lead = _preferred_leader(partition, active)
+                candidates = _preferred_leader(partition, active)
             else:
-                may_lead = _unclean_candidates(partition, active)
+                candidates = _unclean_candidates(partition, active)
         except ApiError as error:
             results.append(ElectionResult(name, number, error.code, error.message))
             continue
@@ -75,22 +75,22 @@ def elect(
         if kind is ElectionType.UNCLEAN:
             rules = rules._replace(unclean=True)
         update = partition_leaders.Update(partition.isr)
-        change = changes.add(topic.topic_id, partition, update, may_lead.__contains__, rules)
+        change = changes.add(topic.topic_id, partition, update, candidates.__contains__, rules)
         assert change is not None, "the leader changes"
         assert change.leader is not None, "the leader changes"
         results.append(ElectionResult(name, number, leader=change.leader))
     return Decision(changes.records(), tuple(results))
 
 
-def balance(view: View, percentage: int, passed_over: Collection[NodeId] = ()) -> Decision[int]:
+def balance(view: View, percentage: int, excluded: Collection[NodeId] = ()) -> Decision[int]:
     """Move leadership back to preferred replicas. The result is the number of partitions moved.
 
     Args:
         percentage: `leader.imbalance.per.broker.percentage`. A broker gets its partitions back only
             if other brokers lead more than this percentage of them.
-        passed_over: Brokers that must not be elected.
+        excluded: Brokers that must not be elected.
     """
-    active = partition_leaders.active_brokers(view).difference(passed_over)
+    active = partition_leaders.active_brokers(view).difference(excluded)
     topics = view.image.topics.by_id.values()
     movable = [
         partition.replicas[0]
@@ -98,19 +98,24 @@ def balance(view: View, percentage: int, passed_over: Collection[NodeId] = ()) -
         for partition in topic.partitions
         if partition.leader != partition.replicas[0] and partition.replicas[0] in partition.isr
     ]
-    elsewhere = Counter(movable)
-    own = Counter[NodeId]()
+    imbalance_counts = Counter(movable)
+    preferred_counts = Counter[NodeId]()
     if movable and percentage:
-        own.update([partition.replicas[0] for topic in topics for partition in topic.partitions])
-    due = {
+        preferred_counts.update(
+            [partition.replicas[0] for topic in topics for partition in topic.partitions]
+        )
+    imbalanced_brokers = {
         broker
-        for broker in elsewhere
-        if broker in active and 100 * elsewhere[broker] > percentage * own[broker]
+        for broker in imbalance_counts
+        if broker in active
+        and 100 * imbalance_counts[broker] > percentage * preferred_counts[broker]
     }
     requested = (
         (name, partition.partition)
-        for name, partition in (_needing_election(view, ElectionType.PREFERRED) if due else ())
-        if partition.replicas[0] in due and partition.replicas[0] in partition.isr
+        for name, partition in (
+            _needing_election(view, ElectionType.PREFERRED) if imbalanced_brokers else ()
+        )
+        if partition.replicas[0] in imbalanced_brokers and partition.replicas[0] in partition.isr
     )
     elected = elect(view, ElectionType.PREFERRED, tuple(islice(requested, BALANCE_ELECTIONS_MAX)))
     return Decision(elected.records, len(elected.results))

@@ -107,7 +107,7 @@ def _needing_failover(
             yield partition
 
 
-def in_sync_on(
+def partitions_in_sync_on(
     view: View, broker: NodeId, *, or_eligible: bool = False
 ) -> Iterator[tuple[TopicId, PartitionImage]]:
     """Yield the partitions that have `broker` in their ISR.
@@ -139,6 +139,11 @@ def is_in_an_isr(view: View, broker: NodeId, progress: Progress | None = None) -
     Given the failover's `progress`, this skips the topics that have already been processed.
     """
     if progress is None or progress.brokers is not view.image.brokers:
-        return any(in_sync_on(view, broker))
-    left = map(view.image.topics.by_id.get, reversed(progress.topics[progress.topic :]))
-    return any(broker in partition.isr for topic in left if topic for partition in topic.partitions)
+        return any(partitions_in_sync_on(view, broker))
+    remaining_topics = map(view.image.topics.by_id.get, reversed(progress.topics[progress.topic :]))
+    return any(
+        broker in partition.isr
+        for topic in remaining_topics
+        if topic
+        for partition in topic.partitions
+    )

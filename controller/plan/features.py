@@ -106,10 +106,10 @@ def _keep_on(request: FeatureUpdate) -> FeatureChange:
     that the feature is enabled.
     """
     name, level, kind = request
-    own = ALWAYS_ON[name]
-    if level != own and not (kind is UpgradeType.UPGRADE and 0 < level < own):
-        raise _invalid(f"{name} is always {own} in Klamm and cannot be set to {level}")
-    return FeatureChange(name, own, own)
+    fixed_level = ALWAYS_ON[name]
+    if level != fixed_level and not (kind is UpgradeType.UPGRADE and 0 < level < fixed_level):
+        raise _invalid(f"{name} is always {fixed_level} in Klamm and cannot be set to {level}")
+    return FeatureChange(name, fixed_level, fixed_level)
 
 
 def _check_direction(request: FeatureUpdate, before: int) -> None:

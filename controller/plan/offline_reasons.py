@@ -49,7 +49,7 @@ def _explain(
         f"--topic {topic} --partition {partition.partition}` elects an active replica; any records "
         "it is missing will be lost"
     )
-    way_out = f"If a broker cannot come back, {unclean}"
+    last_resort = f"If a broker cannot come back, {unclean}"
     match election.outcome:
         case Outcome.WAITS_FOR_COMPLETE_REPLICA:
             return f"no active broker is known to have all committed records. {start_any}"
@@ -59,12 +59,12 @@ def _explain(
                 advice = f"Start {_all_of(inactive)}. {_IF_RUNNING}"
             return (
                 "after a power failure or a failed disk, the election needs the log end offset "
-                f"from {_all_of(election.waits_for)}. {advice}. {way_out}"
+                f"from {_all_of(election.waits_for)}. {advice}. {last_resort}"
             )
         case Outcome.WAITS_FOR_LONGEST_LOG:
             return (
                 "after a power failure or a failed disk, the longest log is on a broker that is "
-                f"not active. {start_any}. {way_out}"
+                f"not active. {start_any}. {last_resort}"
             )
         case Outcome.WAITS_FOR_LAST_LEADER:
             return f"the last leader is not active. {start_any}"

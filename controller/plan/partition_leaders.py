@@ -63,10 +63,10 @@ def rules_of(view: View, topic: str) -> ElectionRules:
             guessing a rule could elect a leader that lacks committed records.
     """
     image = view.image
-    own = image.config(ResourceType.TOPIC, topic)
-    of_cluster = image.config(ResourceType.BROKER, "")
-    min_insync = own.get(MIN_INSYNC, of_cluster.get(MIN_INSYNC))
-    unclean = own.get(UNCLEAN_ELECTION, of_cluster.get(UNCLEAN_ELECTION))
+    topic_configs = image.config(ResourceType.TOPIC, topic)
+    cluster_configs = image.config(ResourceType.BROKER, "")
+    min_insync = topic_configs.get(MIN_INSYNC, cluster_configs.get(MIN_INSYNC))
+    unclean = topic_configs.get(UNCLEAN_ELECTION, cluster_configs.get(UNCLEAN_ELECTION))
     return ElectionRules(
         1 if min_insync is None else _MIN_INSYNC_KEY.parse_integer(min_insync),
         view.unclean_default if unclean is None else _UNCLEAN_KEY.parse_boolean(unclean),
@@ -90,7 +90,7 @@ class Update(NamedTuple):
     """The new replica assignment, or None to keep the current one."""
     recovery: UncleanRecovery | None = None
     """The new unclean recovery state, or None to keep the current one."""
-    raises_epoch: bool = False
+    bumps_epoch: bool = False
     """Whether to bump the leader epoch, so that the leader forgets its followers' progress."""
 
 
@@ -117,7 +117,7 @@ def _common_change(
     """
     isr = update.isr
     is_special = partition.elr or partition.lost or partition.is_reassigning or update.lost
-    if is_special or update.assignment or update.raises_epoch:
+    if is_special or update.assignment or update.bumps_epoch:
         return None
     if isr == partition.isr or len(isr) < rules.min_insync:
         return None
@@ -140,7 +140,7 @@ def _any_change(
     election = elect(updated, brokers, may_lead, allows_unclean=rules.unclean)
     after = _with_leader(updated, election, rules)
     removed = excluding(partition.replicas, after.replicas)
-    forgets_followers = (update.lost or update.raises_epoch) and after.leader != NO_NODE
+    forgets_followers = (update.lost or update.bumps_epoch) and after.leader != NO_NODE
     keeps_epoch = not removed and not forgets_followers
     keeps_a_leader = NO_NODE not in (partition.leader, after.leader)
     change = PartitionChange(
@@ -217,12 +217,12 @@ def after_config(view: View, topic: TopicImage) -> tuple[PartitionChangeRecord, 
     """
     active = active_brokers(view)
     changes = Changes(view)
-    for partition in below_min_isr(topic):
+    for partition in leaderless_or_with_elr(topic):
         changes.add(topic.topic_id, partition, Update(partition.isr), active.__contains__)
     return changes.records()
 
 
-def below_min_isr(topic: TopicImage) -> list[PartitionImage]:
+def leaderless_or_with_elr(topic: TopicImage) -> list[PartitionImage]:
     """Find the topic's partitions that are leaderless or have eligible leader replicas."""
     return [
         partition for partition in topic.partitions if partition.elr or partition.leader == NO_NODE

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from itertools import chain, count, islice
 from typing import TypeVar
 
-from controller.plan.decision import Draw
+from controller.plan.decision import RandRange
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.common.request_limits import REPLICAS_MAX
@@ -38,7 +38,7 @@ class UsableBroker:
 
 
 def place(
-    brokers: Sequence[UsableBroker], partitions: int, replication_factor: int, draw: Draw
+    brokers: Sequence[UsableBroker], partitions: int, replication_factor: int, randrange: RandRange
 ) -> list[tuple[NodeId, ...]]:
     """Choose the replicas for new partitions. Each partition's leader is listed first.
 
@@ -48,24 +48,30 @@ def place(
     unfenced = {broker.broker_id: broker.rack for broker in brokers if not broker.fenced}
     _check(len(brokers), len(unfenced), replication_factor)
     racks = _Racks(brokers)
-    leads: dict[NodeId, int] = defaultdict(int)
-    rack_leads: dict[str | None, int] = defaultdict(int)
-    seconds: dict[tuple[NodeId, NodeId], int] = defaultdict(int)
+    leader_counts: dict[NodeId, int] = defaultdict(int)
+    rack_leader_counts: dict[str | None, int] = defaultdict(int)
+    backup_counts: dict[tuple[NodeId, NodeId], int] = defaultdict(int)
     placed: list[tuple[NodeId, ...]] = []
     for number in range(partitions):
         if number % len(unfenced) == 0:
-            racks.shuffle(draw)
+            racks.shuffle(randrange)
         taken = racks.take(replication_factor)
         leader = min(
             (broker for broker in taken if broker in unfenced),
-            key=lambda broker: (leads[broker], rack_leads[unfenced[broker]]),
+            key=lambda broker: (leader_counts[broker], rack_leader_counts[unfenced[broker]]),
         )
-        leads[leader] += 1
-        rack_leads[unfenced[leader]] += 1
+        leader_counts[leader] += 1
+        rack_leader_counts[unfenced[leader]] += 1
         taken.remove(leader)
-        taken.sort(key=lambda other: (other not in unfenced, seconds[leader, other], leads[other]))
+        taken.sort(
+            key=lambda other: (
+                other not in unfenced,
+                backup_counts[leader, other],
+                leader_counts[other],
+            )
+        )
         if taken:
-            seconds[leader, taken[0]] += 1
+            backup_counts[leader, taken[0]] += 1
         placed.append((leader, *taken))
     return placed
 
@@ -115,20 +121,20 @@ class _Racks:
         self._down = deque(rack for rack in racks.values() if not rack.unfenced)
         """Racks with only fenced brokers. They get a replica before any rack gets its second."""
 
-    def shuffle(self, draw: Draw) -> None:
+    def shuffle(self, randrange: RandRange) -> None:
         for racks in (self._up, self._down):
-            _shuffle(racks, draw)
+            _shuffle(racks, randrange)
             for rack in racks:
-                _shuffle(rack.unfenced, draw)
-                _shuffle(rack.fenced, draw)
+                _shuffle(rack.unfenced, randrange)
+                _shuffle(rack.fenced, randrange)
 
     def take(self, replicas: int) -> list[NodeId]:
         """Pick `replicas` brokers from as many racks as possible. The first is unfenced."""
-        taken = list(islice(self._in_turn(), replicas))
+        taken = list(islice(self._round_robin(), replicas))
         self._up.rotate(-replicas)
         return taken
 
-    def _in_turn(self) -> Iterator[NodeId]:
+    def _round_robin(self) -> Iterator[NodeId]:
         """Yield one broker from each rack, then a second from each, and so on.
 
         Within a rack, unfenced brokers come first, and each broker that is taken moves to the back
@@ -142,8 +148,8 @@ class _Racks:
                     yield queue[-1]
 
 
-def _shuffle(items: MutableSequence[T], draw: Draw) -> None:
+def _shuffle(items: MutableSequence[T], randrange: RandRange) -> None:
     """Fisher-Yates shuffle with the given source of random numbers."""
     for at in range(len(items) - 1, 0, -1):
-        other = draw(at + 1)
+        other = randrange(at + 1)
         items[at], items[other] = items[other], items[at]

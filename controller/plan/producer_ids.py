@@ -31,7 +31,7 @@ class Block:
     count: int = BLOCK_IDS
 
 
-def raised_to_clock(next_id: int, wall_ms: int) -> int:
+def advance_to_clock(next_id: int, wall_ms: int) -> int:
     """Return the producer id that corresponds to this time, if it is above `next_id`.
 
     Provided that the clocks are correct, it exceeds every id allocated earlier. Returns `next_id`
@@ -41,15 +41,15 @@ def raised_to_clock(next_id: int, wall_ms: int) -> int:
     return clock_id if next_id < clock_id <= CLOCK_ID_MAX else next_id
 
 
-def first_of_leadership(next_id: int, wall_ms: int, draw: Callable[[int], int]) -> int:
+def first_id_after_election(next_id: int, wall_ms: int, randrange: Callable[[int], int]) -> int:
     """Return the first producer id that a newly elected controller should allocate.
 
     Args:
         next_id: The first id that is free according to the metadata.
-        draw: Returns a random number below its argument. Used if the clock cannot be trusted.
+        randrange: Returns a random number below its argument. Used if the clock cannot be trusted.
     """
-    raised_id = raised_to_clock(next_id, wall_ms)
-    return raised_id if raised_id > next_id else next_id + draw(RANDOM_SKIP_MAX)
+    raised_id = advance_to_clock(next_id, wall_ms)
+    return raised_id if raised_id > next_id else next_id + randrange(RANDOM_SKIP_MAX)
 
 
 def allocate(
@@ -58,7 +58,7 @@ def allocate(
     """Allocate a block of ids that was never allocated before.
 
     Args:
-        lowest_id: The result of `first_of_leadership`.
+        lowest_id: The result of `first_id_after_election`.
 
     Raises:
         ApiError: BROKER_ID_NOT_REGISTERED, STALE_BROKER_EPOCH; UNKNOWN_SERVER_ERROR: there are no

@@ -30,7 +30,7 @@ from klamm.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntit
 _ROUNDING_ERROR = 1e-6
 """How far a quota may exceed a whole number and still count as whole, as in Kafka."""
 
-_WHOLE = {
+_INTEGER_QUOTAS = {
     PRODUCER_BYTE_RATE: (2**63 - 1, "a LONG"),
     CONSUMER_BYTE_RATE: (2**63 - 1, "a LONG"),
     CONNECTION_CREATION_RATE: (2**31 - 1, "an INT"),
@@ -64,16 +64,16 @@ def alter(
     """
     records: list[MetadataRecord] = []
     results: list[AlterQuotasResult] = []
-    left = ENTITIES_MAX - len(view.image.quotas)
-    times = Counter(frozenset(alteration.entity) for alteration in alterations)
+    capacity = ENTITIES_MAX - len(view.image.quotas)
+    entity_counts = Counter(frozenset(alteration.entity) for alteration in alterations)
     for alteration in alterations:
         try:
-            if times[frozenset(alteration.entity)] > 1:
+            if entity_counts[frozenset(alteration.entity)] > 1:
                 raise _invalid("duplicate entity in the request")
             altered = _alter(view, alteration)
             if any(record.entity not in view.image.quotas for record in altered):
-                left -= 1
-                if left < 0:
+                capacity -= 1
+                if capacity < 0:
                     why = f"{ENTITIES_MAX} users, client ids and addresses already have quotas"
                     raise ApiError(ErrorCode.POLICY_VIOLATION, f"{why}; use a default")
             records += altered
@@ -86,20 +86,20 @@ def alter(
 
 def _alter(view: View, alteration: AlterQuotas) -> list[ClientQuotaRecord]:
     entity = _entity(alteration.entity)
-    known = IP_QUOTAS if entity[0][0] == IP else CLIENT_QUOTAS
+    valid_keys = IP_QUOTAS if entity[0][0] == IP else CLIENT_QUOTAS
     keys = [key for key, _ in alteration.values]
     if len(set(keys)) < len(keys):
         raise _invalid(f"Duplicate quota key {max(keys, key=keys.count)}")
-    own: Mapping[str, float] = view.image.quotas.get(entity, {})
+    current: Mapping[str, float] = view.image.quotas.get(entity, {})
     for key, value in alteration.values:
         if value is not None:
-            if key not in known:
+            if key not in valid_keys:
                 raise _invalid(f"Invalid configuration key {key}")
             _check_value(key, value)
     return [
         ClientQuotaRecord(entity, key, value)
         for key, value in alteration.values
-        if value != own.get(key)
+        if value != current.get(key)
     ]
 
 
@@ -113,8 +113,8 @@ def _entity(parts: QuotaEntity) -> QuotaEntity:
     if not parts:
         raise _invalid("Invalid empty client quota entity")
     if len(set(kinds)) < len(kinds):
-        twice = max(kinds, key=kinds.count)
-        raise _invalid(f"Invalid client quota entity, duplicate entity entry {twice}")
+        duplicate = max(kinds, key=kinds.count)
+        raise _invalid(f"Invalid client quota entity, duplicate entity entry {duplicate}")
     for kind in kinds:
         if kind not in (USER, CLIENT_ID, IP):
             raise _invalid(f"Unhandled client quota entity type: {kind}")
@@ -138,7 +138,7 @@ def _check_value(key: str, value: float) -> None:
         raise _invalid(f"Quota {key} must be a finite number")
     if value <= 0:
         raise _invalid(f"Quota {key} must be greater than 0")
-    largest, kind = _WHOLE.get(key, (math.inf, ""))
+    largest, kind = _INTEGER_QUOTAS.get(key, (math.inf, ""))
     if value > largest:
         raise _invalid(f"Proposed value for {key} is too large for {kind}.")
     if kind and (value < 1 or value % 1 > _ROUNDING_ERROR):

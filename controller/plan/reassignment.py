@@ -78,7 +78,7 @@ def alter(
             else:
                 check_replicas(view, number, replicas)
                 assignment = Assignment.from_partition(partition).towards(replicas)
-                _check_width(partition, assignment)
+                _check_replica_count(partition, assignment)
                 if not may_change_factor:
                     _check_factor(partition, replicas)
         except ApiError as error:
@@ -128,7 +128,7 @@ def _assignment_before(
     return Assignment(original)
 
 
-def _check_width(partition: PartitionImage, assignment: Assignment) -> None:
+def _check_replica_count(partition: PartitionImage, assignment: Assignment) -> None:
     count = len(assignment.replicas)
     if count > max(REPLICAS_MAX, len(partition.replicas)):
         raise ApiError(

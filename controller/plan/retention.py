@@ -19,13 +19,13 @@ from klamm.common.ids import OffsetAndEpoch
 class Trigger:
     """Decides when the next snapshot is due.
 
-    `spread` is a random number in [0, 1), drawn anew for each snapshot, that delays it slightly.
+    `jitter` is a random number in [0, 1), drawn anew for each snapshot, that delays it slightly.
     """
 
     bytes_max: int
     interval_ms: int
     """The maximum time between snapshots, or 0 to trigger by size only."""
-    spread: float = 0.0
+    jitter: float = 0.0
 
     def due(self, since_bytes: int, since_ms: int, latest_bytes: int = 0) -> bool:
         """Whether a snapshot is due, given the bytes committed and time elapsed since the last.
@@ -35,10 +35,12 @@ class Trigger:
         """
         if since_bytes <= 0:
             return False
-        late = 1 + SPREAD * self.spread
-        by_time = self.interval_ms > 0 and since_ms >= self.interval_ms * late
-        bytes_max = min(self.bytes_max, max(REPLAYED_BYTES_MIN, latest_bytes // SNAPSHOT_SHARE))
-        return by_time or since_bytes >= bytes_max * late
+        jitter_factor = 1 + JITTER_MAX * self.jitter
+        by_time = self.interval_ms > 0 and since_ms >= self.interval_ms * jitter_factor
+        bytes_max = min(
+            self.bytes_max, max(REPLAYED_BYTES_MIN, latest_bytes // SNAPSHOT_SIZE_DIVISOR)
+        )
+        return by_time or since_bytes >= bytes_max * jitter_factor
 
 
 REPLAYED_BYTES_MIN = 256 * 1024
@@ -47,14 +49,14 @@ REPLAYED_BYTES_MIN = 256 * 1024
 This much log holds about 15,000 partition changes, which are quick to replay.
 """
 
-SNAPSHOT_SHARE = 4
+SNAPSHOT_SIZE_DIVISOR = 4
 """An early snapshot is due once the new log reaches the last snapshot's size divided by this.
 
 The log is kept smaller than the snapshot, because replaying a log is slower than loading a snapshot
 of the same size.
 """
 
-SPREAD = 0.25
+JITTER_MAX = 0.25
 """The maximum random delay of a snapshot, as a fraction of its threshold. All the nodes see the
 same log, so without it they would all write snapshots at the same time."""
 
@@ -80,8 +82,8 @@ def should_pause(recent_bytes: int, waited_ms: int, latest_bytes: int) -> bool:
         waited_ms: How long this snapshot has waited so far.
         latest_bytes: The size of the last snapshot; 0 if there is none.
     """
-    is_patient = waited_ms < latest_bytes // SNAPSHOT_BYTES_PER_WAIT_MS
-    return recent_bytes >= LARGE_DECISION_BYTES and is_patient
+    may_wait = waited_ms < latest_bytes // SNAPSHOT_BYTES_PER_WAIT_MS
+    return recent_bytes >= LARGE_DECISION_BYTES and may_wait
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +99,7 @@ class StoredSnapshot:
 
 
 def snapshot_to_trim_to(
-    kept: Sequence[StoredSnapshot],
+    snapshots: Sequence[StoredSnapshot],
     log_bytes: int,
     *,
     now_ms: int,
@@ -107,39 +109,41 @@ def snapshot_to_trim_to(
     """Return the snapshot to trim the log to, or None if nothing should be deleted.
 
     Args:
-        kept: The snapshots, oldest first. A damaged snapshot is never chosen.
+        snapshots: The snapshots, oldest first. A damaged snapshot is never chosen.
         log_bytes: The size of the log, excluding snapshots. The log space that trimming frees is
             unknown, so more snapshots than necessary may be deleted, but never the newest.
         now_ms: The wall-clock time.
         retention_bytes: The size limit for the log and snapshots together, or -1 for no limit.
         retention_ms: The age limit for snapshots, or -1 for no limit.
     """
-    total = log_bytes + sum(snapshot.size_bytes for snapshot in kept)
-    gone = 0
-    while len(kept) - gone >= 2:
-        oldest = kept[gone]
+    total = log_bytes + sum(snapshot.size_bytes for snapshot in snapshots)
+    delete_count = 0
+    while len(snapshots) - delete_count >= 2:
+        oldest = snapshots[delete_count]
         too_large = 0 <= retention_bytes < total
         too_old = 0 <= retention_ms < now_ms - oldest.last_timestamp_ms
         if not too_large and not too_old:
             break
         total -= oldest.size_bytes
-        gone += 1
-    damaged = [index for index, snapshot in enumerate(kept) if snapshot.damaged]
+        delete_count += 1
+    damaged = [index for index, snapshot in enumerate(snapshots) if snapshot.damaged]
     if damaged:
-        gone = max(_first_intact(kept, gone), _first_intact(kept, damaged[0]))
-    return kept[gone].snapshot_id if gone else None
+        delete_count = max(
+            _first_intact(snapshots, delete_count), _first_intact(snapshots, damaged[0])
+        )
+    return snapshots[delete_count].snapshot_id if delete_count else None
 
 
-def snapshot_to_trim_to_when_full(kept: Sequence[StoredSnapshot]) -> OffsetAndEpoch | None:
+def snapshot_to_trim_to_when_full(snapshots: Sequence[StoredSnapshot]) -> OffsetAndEpoch | None:
     """Return the snapshot to trim the log to when the disk is full: the newest intact one."""
-    intact = [snapshot.snapshot_id for snapshot in kept if not snapshot.damaged]
+    intact = [snapshot.snapshot_id for snapshot in snapshots if not snapshot.damaged]
     return intact[-1] if intact else None
 
 
-def _first_intact(kept: Sequence[StoredSnapshot], index: int) -> int:
+def _first_intact(snapshots: Sequence[StoredSnapshot], index: int) -> int:
     """Return the index of the first intact snapshot at or after `index`.
 
     Falls back to the last intact snapshot, or to 0 if all are damaged.
     """
-    intact = [at for at, snapshot in enumerate(kept) if not snapshot.damaged]
+    intact = [at for at, snapshot in enumerate(snapshots) if not snapshot.damaged]
     return next((at for at in intact if at >= index), intact[-1] if intact else 0)

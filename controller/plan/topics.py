@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from uuid import UUID
 
 from controller.plan import conditions, name_collisions, placement
-from controller.plan.decision import Charge, Decision, Draw, no_quota
+from controller.plan.decision import Charge, Decision, RandRange, no_quota
 from controller.plan.partition_leaders import active_brokers
 from controller.plan.placement import UsableBroker
 from controller.plan.view import View
@@ -106,7 +106,7 @@ def create(
     view: View,
     new_topics: tuple[NewTopic, ...],
     defaults: Defaults,
-    draw: Draw,
+    randrange: RandRange,
     new_id: Callable[[], UUID],
     charge: Charge = no_quota,
     *,
@@ -115,12 +115,12 @@ def create(
     """Create topics, each of which succeeds or fails independently.
 
     Args:
-        draw: Source of random numbers, for the placement of replicas.
+        randrange: Source of random numbers, for the placement of replicas.
         new_id: Makes a topic id that was never used.
         charge: See `Charge`. As in Kafka, it is called even with `validate_only`.
         validate_only: Return the same results, but write nothing.
     """
-    times = Counter(topic.name for topic in new_topics)
+    request_counts = Counter(topic.name for topic in new_topics)
     records: list[MetadataRecord] = []
     results: list[CreateResult] = []
     new_names: dict[str, str] = {}
@@ -129,13 +129,13 @@ def create(
     active = active_brokers(view)
     for topic in new_topics:
         try:
-            if times[topic.name] > 1:
+            if request_counts[topic.name] > 1:
                 raise ApiError(
                     ErrorCode.INVALID_REQUEST, f"duplicate topic {topic.name!r} in the request"
                 )
             _check_name(view, topic.name, new_names)
             _check_configs(topic)
-            replicas = _replicas(view, usable, topic, defaults, size, draw)
+            replicas = _replicas(view, usable, topic, defaults, size, randrange)
             size.add(replicas)
             charge(len(replicas))
         except ApiError as error:
@@ -160,10 +160,10 @@ def delete(
 
     For `if_unchanged_since`, see `conditions`.
     """
-    times = Counter(requested)
+    request_counts = Counter(requested)
     records: list[MetadataRecord] = []
     results: list[DeleteResult] = []
-    gone: set[TopicId] = set()
+    deleted_ids: set[TopicId] = set()
     for request in requested:
         topic = _find(view, request)
         if topic is None:
@@ -173,13 +173,13 @@ def delete(
             conditions.check(view, topic.name, if_unchanged_since)
             if not delete_topic_enable:
                 raise ApiError(ErrorCode.TOPIC_DELETION_DISABLED, "delete.topic.enable is false")
-            if times[request] > 1 or topic.topic_id in gone:
+            if request_counts[request] > 1 or topic.topic_id in deleted_ids:
                 raise ApiError(ErrorCode.INVALID_REQUEST, "duplicate topic in the request")
             charge(len(topic.partitions))
         except ApiError as error:
             results.append(_delete_result(topic, error.code, error.message))
             continue
-        gone.add(topic.topic_id)
+        deleted_ids.add(topic.topic_id)
         records.append(RemoveTopicRecord(topic_id=topic.topic_id))
         results.append(_delete_result(topic))
     return Decision(tuple(records), tuple(results))
@@ -211,9 +211,9 @@ def _check_name(view: View, name: str, new_names: Mapping[str, str]) -> None:
 
 
 def _check_configs(topic: NewTopic) -> None:
-    wrong = violations(topic.configs)
-    if wrong:
-        raise ApiError(ErrorCode.INVALID_CONFIG, "; ".join(wrong[key] for key in sorted(wrong)))
+    errors = violations(topic.configs)
+    if errors:
+        raise ApiError(ErrorCode.INVALID_CONFIG, "; ".join(errors[key] for key in sorted(errors)))
 
 
 # ── replicas ─────────────────────────────────────────────────────────────────────────────────
@@ -225,7 +225,7 @@ def _replicas(
     topic: NewTopic,
     defaults: Defaults,
     size: RequestSize,
-    draw: Draw,
+    randrange: RandRange,
 ) -> list[tuple[NodeId, ...]]:
     if topic.assignments:
         replicas = _assigned(view, topic)
@@ -234,7 +234,7 @@ def _replicas(
     partitions, factor = _counts(topic, defaults)
     # Cap the factor, because `place` has a clearer error for one that is too high.
     size.check(partitions, min(factor, len(usable)))
-    return placement.place(usable, partitions, factor, draw)
+    return placement.place(usable, partitions, factor, randrange)
 
 
 def _counts(topic: NewTopic, defaults: Defaults) -> tuple[int, int]:

@@ -45,7 +45,7 @@ OUTDATED = Offset(-1)
 # Updating the recovery state.
 
 
-def awaiting(recovery: UncleanRecovery, replicas: Iterable[NodeId]) -> UncleanRecovery:
+def with_awaited(recovery: UncleanRecovery, replicas: Iterable[NodeId]) -> UncleanRecovery:
     """Make unclean recovery wait for these replicas, starting a recovery if necessary."""
     return recovery._replace(awaited=tuple(sorted({*recovery.awaited, *replicas})))
 
@@ -123,7 +123,7 @@ def is_trusted_last_leader(partition: PartitionImage, replica: NodeId) -> bool:
     return replica in partition.replicas and replica not in doubted
 
 
-def silent(recovery: UncleanRecovery) -> tuple[NodeId, ...]:
+def unreported(recovery: UncleanRecovery) -> tuple[NodeId, ...]:
     """Return the replicas that recovery is waiting for and that have not reported a log end."""
     return excluding(recovery.awaited, [end.replica for end in recovery.ends])
 
@@ -166,7 +166,7 @@ def missing_ends(
     if not recovery.awaited:
         return ()
     active = filter(is_active, partition.replicas)
-    return silent(awaiting(with_current_ends(recovery, brokers), active))
+    return unreported(with_awaited(with_current_ends(recovery, brokers), active))
 
 
 def longest_logs(partition: PartitionImage) -> tuple[NodeId, ...]:
@@ -177,7 +177,7 @@ def longest_logs(partition: PartitionImage) -> tuple[NodeId, ...]:
     elected in the meantime.
     """
     recovery = partition.recovery
-    if not is_in_progress(partition) or silent(recovery):
+    if not is_in_progress(partition) or unreported(recovery):
         return ()
     reported = lengths(recovery)
     intact = {end.replica: reported[end.replica] for end in recovery.ends if not end.is_damaged}
@@ -225,11 +225,13 @@ def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[No
     """
     reported = lengths(with_current_ends(partition.recovery, brokers))
     # An unclean election or recovery may have discarded earlier records and reused their offsets.
-    given_up_before = max(partition.unclean_epoch, partition.recovery_epoch)
+    discarded_before = max(partition.unclean_epoch, partition.recovery_epoch)
     committed = {
         reported[end.replica]: min(end.offset, end.high_watermark)
         for end in sorted(partition.recovery.ends, key=lambda end: end.high_watermark)
-        if end.replica in replicas and end.replica in reported and end.last_epoch >= given_up_before
+        if end.replica in replicas
+        and end.replica in reported
+        and end.last_epoch >= discarded_before
     }
 
     def rank(replica: NodeId) -> tuple[bool, Length, bool, bool]:
@@ -254,8 +256,8 @@ def may_last_leader_return(partition: PartitionImage) -> bool:
         return False
     for own in (end for end in recovery.ends if end.replica == last):
         reported = lengths(recovery)
-        is_outdone = bool(recovery.awaited) and reported[last] < max(reported.values())
-        return own.offset >= own.high_watermark and not is_outdone
+        is_shorter = bool(recovery.awaited) and reported[last] < max(reported.values())
+        return own.offset >= own.high_watermark and not is_shorter
     return True
 
 

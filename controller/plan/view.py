@@ -37,7 +37,7 @@ class View(NamedTuple):
     """This controller's static `unclean.leader.election.enable`, which applies unless a topic or
     cluster-wide config overrides it."""
 
-    def deposed(self, records: Iterable[MetadataRecord]) -> list[BrokerImage]:
+    def deposed_leaders(self, records: Iterable[MetadataRecord]) -> list[BrokerImage]:
         """Return the brokers that these records would remove as the leader of some partition.
 
         A broker that is being unregistered is always included, because later parts of its failover

@@ -92,7 +92,7 @@ class Calls:
         self._clock = clock
         self._post = post
         self._submit = submit
-        self._timed: deque[tuple[Offset, int]] = deque()
+        self._append_times: deque[tuple[Offset, int]] = deque()
 
     async def request(self, sender: ReplicaKey, request: Request) -> Response:
         """Pass another replica's request to the driver and wait for the response.
@@ -109,10 +109,12 @@ class Calls:
             self._post(RequestDropped(call))
             raise
 
-    async def change_voters(self, change: VoterChange, roll_call: int | None) -> Offset:
+    async def change_voters(self, change: VoterChange, liveness_round: int | None) -> Offset:
         """Ask the consensus code to change the voters; see `Quorum.change_voters`."""
         call = next(self._numbers)
-        return await self._call(self._changes, call, VoterChangeRequested(call, change, roll_call))
+        return await self._call(
+            self._changes, call, VoterChangeRequested(call, change, liveness_round)
+        )
 
     async def read_index(self) -> Offset:
         """Return the read index. Only the leader can do this.
@@ -166,8 +168,8 @@ class Calls:
         """Deliver a result to a caller in this process."""
         match effect:
             case AcceptProposal(call, end_offset):
-                if len(self._timed) < PROPOSALS_TIMED_MAX:
-                    self._timed.append((end_offset, self._clock.monotonic_ms()))
+                if len(self._append_times) < PROPOSALS_TIMED_MAX:
+                    self._append_times.append((end_offset, self._clock.monotonic_ms()))
                 self.proposals.accept(call)
             case RefuseProposal(call):
                 self.proposals.refuse(call, lambda: proposal_refused(state, effect))
@@ -187,11 +189,11 @@ class Calls:
     def measure(self, effect: Commit | Claim | Renounce) -> None:
         """Observe the commit latency of the proposals below the new high watermark."""
         if not isinstance(effect, Commit):
-            self._timed.clear()
+            self._append_times.clear()
             return
         now_ms = self._clock.monotonic_ms()
-        while self._timed and self._timed[0][0] <= effect.high_watermark:
-            _, since_ms = self._timed.popleft()
+        while self._append_times and self._append_times[0][0] <= effect.high_watermark:
+            _, since_ms = self._append_times.popleft()
             metrics.RAFT_COMMIT_LATENCY.observe((now_ms - since_ms) / 1_000)
 
     def fail_for_full_disk(self, event: Event, error: NoSpaceError) -> None:

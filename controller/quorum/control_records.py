@@ -87,7 +87,7 @@ def build_snapshot_footer(base_offset: Offset, *, epoch: Epoch, timestamp_ms: in
     return _control_batch([footer], base_offset, epoch, timestamp_ms)
 
 
-def snapshot_pieces(
+def encode_snapshot(
     image: MetadataImage,
     voters: VoterSet,
     *,
@@ -155,9 +155,12 @@ def voter_to_wire(voter: Voter) -> pb.Voter:
     return wire
 
 
-def endpoint_to_wire(at: Endpoint) -> pb.Endpoint:
+def endpoint_to_wire(endpoint: Endpoint) -> pb.Endpoint:
     return pb.Endpoint(
-        name=at.name, host=at.host, port=at.port, security_protocol=at.security_protocol
+        name=endpoint.name,
+        host=endpoint.host,
+        port=endpoint.port,
+        security_protocol=endpoint.security_protocol,
     )
 
 
@@ -190,23 +193,27 @@ def _key_from_wire(wire: pb.RemovedVoter) -> ReplicaKey:
     )
 
 
-def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
+def endpoint_from_wire(endpoint: pb.Endpoint) -> Endpoint:
     """Parse and validate an endpoint received from a peer.
 
     Raises:
         ValueError: The endpoint's host, name or port is invalid.
     """
-    is_too_long = max(len(at.name), len(at.host)) > ENDPOINT_CHARACTERS_MAX
-    if is_too_long or not is_host(at.host) or at.port > PORT_MAX:
+    is_too_long = max(len(endpoint.name), len(endpoint.host)) > ENDPOINT_CHARACTERS_MAX
+    if is_too_long or not is_host(endpoint.host) or endpoint.port > PORT_MAX:
         raise ValueError(
-            f"invalid endpoint: host {at.host[:ENDPOINT_CHARACTERS_MAX]!r}, port {at.port}"
+            f"invalid endpoint: host {endpoint.host[:ENDPOINT_CHARACTERS_MAX]!r}, "
+            f"port {endpoint.port}"
         )
     return Endpoint(
-        name=at.name, host=at.host, port=at.port, security_protocol=at.security_protocol
+        name=endpoint.name,
+        host=endpoint.host,
+        port=endpoint.port,
+        security_protocol=endpoint.security_protocol,
     )
 
 
-def reported_endpoint(at: pb.Endpoint) -> Endpoint:
+def reported_endpoint(endpoint: pb.Endpoint) -> Endpoint:
     """Parse and validate the endpoint that a controller reports for itself.
 
     The leader may write it to the log, so its security protocol has a limit. `endpoint_from_wire`
@@ -215,12 +222,12 @@ def reported_endpoint(at: pb.Endpoint) -> Endpoint:
     Raises:
         ValueError: The endpoint is invalid.
     """
-    if len(at.security_protocol) > ENDPOINT_CHARACTERS_MAX:
+    if len(endpoint.security_protocol) > ENDPOINT_CHARACTERS_MAX:
         raise ValueError(
             f"invalid endpoint: security_protocol must be at most {ENDPOINT_CHARACTERS_MAX} "
-            f"characters, got {len(at.security_protocol)}"
+            f"characters, got {len(endpoint.security_protocol)}"
         )
-    return endpoint_from_wire(at)
+    return endpoint_from_wire(endpoint)
 
 
 def voter_from_wire(wire: pb.Voter) -> Voter:

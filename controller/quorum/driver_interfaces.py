@@ -20,7 +20,7 @@ from klamm.common.ids import Offset, OffsetAndEpoch
 from klamm.storage.files import Buffer
 from klamm.storage.snapshot import CorruptSnapshotError
 
-Flushed = Callable[[Offset | BaseException], None]
+OnFlushed = Callable[[Offset | BaseException], None]
 """The callback for a finished fsync. It receives the offset up to which the log is now durable, or
 the error."""
 
@@ -46,15 +46,15 @@ class Store(Protocol):
 
     def ends_batch(self, offset: Offset) -> bool: ...
 
-    def flush(self, done: Flushed) -> None:
+    def flush(self, done: OnFlushed) -> None:
         """Start an fsync. The event loop calls `done` exactly once, after this returns."""
         ...
 
-    async def keep_bounds(self) -> None: ...
+    async def keep_bounds_updated(self) -> None: ...
 
     async def scrub(self) -> None: ...
 
-    async def scrub_snapshots(self, found: Callable[[CorruptSnapshotError], None]) -> None: ...
+    async def scrub_snapshots(self, on_damaged: Callable[[CorruptSnapshotError], None]) -> None: ...
 
     async def mark_recovered(self) -> None: ...
 

@@ -17,7 +17,7 @@ ENDPOINTS_MAX = 64
 
 
 @dataclass(slots=True)
-class _Known:
+class _Entry:
     endpoint: Endpoint
     first: int
     """The sequence number of the first message that advertised this endpoint."""
@@ -27,7 +27,7 @@ class _Known:
 class EndpointDirectory:
     def __init__(self) -> None:
         self._count = 0
-        self._known: dict[ReplicaKey, _Known] = {}
+        self._known: dict[ReplicaKey, _Entry] = {}
         self._recent: dict[ReplicaKey, Endpoint] = {}
 
     def add(self, key: ReplicaKey, endpoint: Endpoint) -> None:
@@ -42,7 +42,7 @@ class EndpointDirectory:
         self._known.pop(key, None)
         if len(self._known) >= ENDPOINTS_MAX:
             del self._known[next(iter(self._known))]
-        self._known[key] = _Known(endpoint, self._count, self._count)
+        self._known[key] = _Entry(endpoint, self._count, self._count)
 
     def take(self) -> tuple[tuple[ReplicaKey, Endpoint], ...]:
         """Return the endpoints advertised since the last call, keeping the latest per replica."""

@@ -64,7 +64,7 @@ def advise_without_leader(state: RaftState) -> str:
             "either this controller is cut off from the others, or too few voters run and have a "
             "vote. `klamm quorum describe` asks each of them, and says what to do"
         )
-    responded = {disk.node_id for disk in state.disks}
+    responded = {disk.node_id for disk in state.known_disks}
     return (
         LOGS_LOST_ADVICE
         if state.others and responded.issuperset(state.others)
@@ -81,7 +81,7 @@ def why_no_vote(state: RaftState, now_ms: int) -> NoVote | None:
         return NoVote(reason=NoVoteReason.DISK_FULL)
     if state.is_voter:
         # Without a leader, a voter does not know what is committed.
-        if state.leader == NO_NODE or (state.vote_counts(me) and state.was_named(me)):
+        if state.leader == NO_NODE or (state.vote_counts(me) and state.is_disk_trusted(me)):
             return None
         return NoVote(reason=NoVoteReason.DISK_NOT_COMMITTED)
     is_id_taken = me in state.voters.ids
@@ -90,20 +90,22 @@ def why_no_vote(state: RaftState, now_ms: int) -> NoVote | None:
     return NoVote(reason=NoVoteReason.NEW_DISK if is_id_taken else NoVoteReason.OBSERVER)
 
 
-def explain_other_voters(state: RaftState) -> str:
+def explain_voters_mismatch(state: RaftState) -> str:
     """Explain how controller.quorum.voters differs from the actual voters, and how to fix that.
 
     Returns an empty string if they match.
     """
-    listed = sorted(state.config.voters.ids)
+    configured = sorted(state.config.voters.ids)
     actual = sorted(state.voters.ids)
-    if not actual or listed == actual:
+    if not actual or configured == actual:
         return ""
-    commands = [f"`klamm quorum add --id {voter}`" for voter in listed if voter not in actual]
-    commands += [f"`klamm quorum remove --id {voter}`" for voter in actual if voter not in listed]
+    commands = [f"`klamm quorum add --id {voter}`" for voter in configured if voter not in actual]
+    commands += [
+        f"`klamm quorum remove --id {voter}`" for voter in actual if voter not in configured
+    ]
     return (
-        f"controller.quorum.voters lists {listed}, but the voters of the quorum are {actual}: the "
-        "setting decides them only when a cluster is created. To change the quorum, start the "
-        f"controllers {sorted({*listed, *actual})} and run {', then '.join(commands)}; otherwise "
-        "correct the setting"
+        f"controller.quorum.voters lists {configured}, but the voters of the quorum are {actual}: "
+        "the setting decides them only when a cluster is created. To change the quorum, start the "
+        f"controllers {sorted({*configured, *actual})} and run {', then '.join(commands)}; "
+        "otherwise correct the setting"
     )

@@ -73,19 +73,19 @@ class Proposals:
 
     def __init__(
         self,
-        appended: Callable[[Epoch, Offset, asyncio.Future[Offset], int], None],
+        on_appended: Callable[[Epoch, Offset, asyncio.Future[Offset], int], None],
         submit: Callable[["Group"], None],
         numbers: Iterator[int],
     ) -> None:
         """Create an empty set of proposals.
 
         Args:
-            appended: Called as `appended(epoch, end_offset, future, timeout_ms)` for each appended
-                proposal whose caller is also waiting for the commit.
+            on_appended: Called as `on_appended(epoch, end_offset, future, timeout_ms)` for each
+                appended proposal whose caller is also waiting for the commit.
             submit: Adds a group to the driver's queue, or raises OverloadedError.
             numbers: The source of unique call numbers.
         """
-        self._appended = appended
+        self._on_appended = on_appended
         self._submit = submit
         self._numbers = numbers
         self._groups: dict[int, Group] = {}
@@ -169,17 +169,17 @@ class Proposals:
             if commit_ms is None:
                 resolve(future, end_offset)
             else:
-                self._appended(group.epoch, end_offset, future, commit_ms)
+                self._on_appended(group.epoch, end_offset, future, commit_ms)
 
-    def refuse(self, call: int, why: Callable[[], Exception]) -> None:
-        """Fail every proposal in a rejected group, calling `why` to create each exception."""
+    def refuse(self, call: int, make_error: Callable[[], Exception]) -> None:
+        """Fail every proposal in a rejected group, calling `make_error` for each one."""
         self.refused_proposals += 1
         for waiter in self._end(call).waiting:
-            fail(waiter.future, why())
+            fail(waiter.future, make_error())
 
-    def refuse_all(self, why: Callable[[], Exception]) -> None:
+    def refuse_all(self, make_error: Callable[[], Exception]) -> None:
         for call in list(self._groups):
-            self.refuse(call, why)
+            self.refuse(call, make_error)
 
     def _end(self, call: int) -> Group:
         group = self._groups.pop(call)

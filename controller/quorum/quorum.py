@@ -25,7 +25,7 @@ from controller.quorum.state_machine import (
     Peer,
     SnapshotPoint,
     StateMachine,
-    Transferred,
+    TransferResult,
 )
 from controller.quorum.wire import probe
 from controller.quorum.wire.observers import Observers
@@ -34,14 +34,14 @@ from controller.quorum.wire.service import READ_INDEX_MS, QuorumService
 from controller.raft import membership
 from controller.raft.effects import TransferRefusal
 from controller.raft.events import (
+    LivenessCheckRequested,
     Moment,
     ResignRequested,
-    RollCallRequested,
     SnapshotWritten,
     TrimRequested,
 )
 from controller.raft.snapshots import CreationVerdict, may_create
-from controller.raft.state import HeldSnapshot, restore
+from controller.raft.state import LocalSnapshot, restore
 from controller.raft.voters import ReplicaKey, VoterChange, VoterSet, voters_at
 from klamm.common.clock import Clock
 from klamm.common.errors import (
@@ -135,7 +135,7 @@ class Quorum:
         """
         store = _open_store(config, files, clock)
         loaded = store.load()
-        moment = Moment(now_ms=clock.monotonic_ms(), draw=rng.random())
+        moment = Moment(now_ms=clock.monotonic_ms(), random=rng.random())
         state = restore(
             config.raft,
             loaded.saved,
@@ -246,7 +246,7 @@ class Quorum:
         return self._store.is_full()
 
     @property
-    def snapshots(self) -> tuple[HeldSnapshot, ...]:
+    def snapshots(self) -> tuple[LocalSnapshot, ...]:
         """The snapshots on this disk, the oldest first."""
         return self._driver.state.snapshots
 
@@ -284,7 +284,7 @@ class Quorum:
         voters = voters_at(state.voter_history, end_offset)
         return SnapshotPoint(snapshot_id=snapshot_id, voters=voters)
 
-    def snapshot_written(self, snapshot_id: OffsetAndEpoch, size_bytes: int) -> None:
+    def on_snapshot_written(self, snapshot_id: OffsetAndEpoch, size_bytes: int) -> None:
         """Report a new snapshot, which is complete and durable, and has its final name."""
         self._driver.post(SnapshotWritten(snapshot_id=snapshot_id, size_bytes=size_bytes))
 
@@ -427,39 +427,40 @@ class Quorum:
             self._peers.connect, cluster_id=self.cluster_id, peer=voter, timeout_ms=timeout_ms
         )
 
-    async def call_roll(self, change: VoterChange, timeout_ms: int) -> int:
-        """Hold a roll call to find out which members of the proposed voter set are alive.
+    async def check_liveness(self, change: VoterChange, timeout_ms: int) -> int:
+        """Run a liveness check to find out which members of the proposed voter set are alive.
 
         Waits until more responses would make no difference, the epoch ends, or the timeout has
         passed. It never waits for a voter that `change` removes.
 
         Returns:
-            The round of the roll call, for `preview_voters` and `change_voters`.
+            The round of the liveness check, for `preview_voters` and `change_voters`.
         """
         epoch = self.epoch
-        roll_call = membership.next_round(self._driver.state)
-        self._driver.post(RollCallRequested())
+        liveness_round = membership.next_round(self._driver.state)
+        self._driver.post(LivenessCheckRequested())
 
         def is_over() -> bool:
             if self.leader != self.node_id or self.epoch != epoch:
                 return True
-            return not self.preview_voters(change, roll_call).awaits_responses
+            return not self.preview_voters(change, liveness_round).awaits_responses
 
         await self._driver.wait_until(is_over, timeout_ms)
-        return roll_call
+        return liveness_round
 
-    async def change_voters(self, change: VoterChange, roll_call: int | None) -> Offset:
+    async def change_voters(self, change: VoterChange, liveness_round: int | None) -> Offset:
         """Append a Voters record for `change`, and return its end offset.
 
         The change takes effect immediately, but is not yet committed. A no-op change succeeds. A
-        majority of the new voter set must have answered `roll_call`, which `call_roll` returns.
+        majority of the new voter set must have answered `liveness_round`, which `check_liveness`
+        returns.
 
         Raises:
             NotControllerError: This controller is not the leader.
             VotersUnchangedError: The change was rejected.
             OverloadedError: The driver's queue is full.
         """
-        return await self._driver.calls.change_voters(change, roll_call)
+        return await self._driver.calls.change_voters(change, liveness_round)
 
     @property
     def voters(self) -> VoterSet:
@@ -468,14 +469,14 @@ class Quorum:
 
     @property
     def lost_voters(self) -> tuple[NodeId, ...]:
-        """The unhealthy voters (see `membership.Tolerance`). Meaningful only on the leader."""
+        """The unhealthy voters (see `membership.FaultTolerance`). Meaningful only on the leader."""
         return membership.unhealthy(self._driver.state, self.voters, self._moment())
 
     def preview_voters(
-        self, change: VoterChange, roll_call: int | None = None
+        self, change: VoterChange, liveness_round: int | None = None
     ) -> membership.Preview:
         """Return what a voter change would do, without applying it."""
-        return membership.preview(self._driver.state, change, self._moment(), roll_call)
+        return membership.preview(self._driver.state, change, self._moment(), liveness_round)
 
     def not_ready(self, key: ReplicaKey) -> membership.Refused | None:
         """Return why this replica cannot become a voter yet, or None if it can."""
@@ -487,7 +488,7 @@ class Quorum:
         return self._service.endpoint_directory
 
     def _moment(self) -> Moment:
-        return Moment(now_ms=self._clock.monotonic_ms(), draw=0.0)
+        return Moment(now_ms=self._clock.monotonic_ms(), random=0.0)
 
     async def wait_committed(self, epoch: Epoch, end_offset: Offset, timeout_ms: int) -> None:
         """Wait until the records proposed in `epoch` before `end_offset` are committed.
@@ -636,7 +637,7 @@ class Quorum:
                 return response
         return self._service.describe()
 
-    async def transfer(self, to: NodeId, timeout_ms: int) -> Transferred:
+    async def transfer(self, to: NodeId, timeout_ms: int) -> TransferResult:
         """Transfer leadership to `to`, and wait until it has committed its first record as leader.
 
         Earlier proposals are committed first, and new ones fail with OverloadedError during the
@@ -660,7 +661,7 @@ class Quorum:
             await self.confirm_leadership(epoch, timeout_ms)
         if to != self.node_id:
             await self._transfer(epoch, to, timeout_ms)
-        return Transferred(
+        return TransferResult(
             former=self.node_id,
             leader=self.leader,
             epoch=self.epoch,
@@ -672,7 +673,7 @@ class Quorum:
             async with asyncio.timeout(timeout_ms / 1_000):
                 result = await self._driver.calls.transfer(epoch, to)
                 if isinstance(result, TransferRefusal):
-                    raise self._not_transferred(to, result)
+                    raise self._transfer_error(to, result)
                 end = self.log_end.offset
                 while self.leader == NO_NODE or self.epoch == epoch or self.high_watermark <= end:
                     await self._driver.changed.wait()
@@ -687,7 +688,7 @@ class Quorum:
                 f"{to}",
             )
 
-    def _not_transferred(self, to: NodeId, why: TransferRefusal) -> KlammError:
+    def _transfer_error(self, to: NodeId, why: TransferRefusal) -> KlammError:
         match why:
             case TransferRefusal.NOT_LEADER:
                 return NotControllerError(self.leader, self.epoch)
@@ -697,7 +698,7 @@ class Quorum:
                     ErrorCode.VOTER_NOT_FOUND,
                     f"controller {to} is not a voter; the voters are {voters}",
                 )
-            case TransferRefusal.UNDER_WAY:
+            case TransferRefusal.IN_PROGRESS:
                 return ApiError(ErrorCode.REASSIGNMENT_IN_PROGRESS, f"{why.value}; try again")
         reason = why.value
         learners = membership.learners(self._driver.state, self._moment())

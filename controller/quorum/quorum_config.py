@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from controller.quorum.disk.known_voters import HasPeers, IsVoter, peers_of, voter_if_named
+from controller.quorum.disk.known_voters import HasPeers, IsVoter, has_peers_check, is_voter_check
 from controller.quorum.wire.addresses import FIRST_BOOTSTRAP
 from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
@@ -16,10 +16,11 @@ FETCH_BYTES_MAX = 1024 * 1024
 """Size limit for a response to a voter's fetch. The first batch is sent even if it is larger."""
 
 
-SEGMENT_SHARE = 4
+SEGMENT_SIZE_DIVISOR = 4
 SEGMENT_BYTES_MIN = 1024 * 1024
-"""Segments are capped at `metadata.max.retention.bytes` / SEGMENT_SHARE, but the cap is never below
-this size. Retention needs small segments, because it can delete only whole, inactive ones."""
+"""Segments are capped at `metadata.max.retention.bytes` / SEGMENT_SIZE_DIVISOR, but the cap is
+never below this size. Retention needs small segments, because it can delete only whole, inactive
+ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,7 +45,7 @@ class QuorumConfig:
         It uses the voter set on disk, or the configured voters if the disk has none.
         """
         others = any(node_id != self.raft.me for node_id in self.raft.voters.ids)
-        return peers_of(self.raft.me, configured=others or bool(self.bootstrap))
+        return has_peers_check(self.raft.me, configured=others or bool(self.bootstrap))
 
     @property
     def is_voter(self) -> IsVoter:
@@ -52,7 +53,7 @@ class QuorumConfig:
 
         It uses the voter set on disk, or the configured voters if the disk has none.
         """
-        return voter_if_named(self.raft.key, self.raft.voters)
+        return is_voter_check(self.raft.key, self.raft.voters)
 
     @staticmethod
     def from_config(config: ControllerConfig, directory_id: DirectoryId) -> "QuorumConfig":
@@ -102,8 +103,8 @@ class QuorumConfig:
 
 
 def _segment_bytes(config: ControllerConfig) -> int:
-    kept_bytes = config.metadata_max_retention_bytes
-    if kept_bytes < 0:
+    retention_bytes = config.metadata_max_retention_bytes
+    if retention_bytes < 0:
         return config.metadata_log_segment_bytes
-    most_bytes = max(kept_bytes // SEGMENT_SHARE, SEGMENT_BYTES_MIN)
-    return min(config.metadata_log_segment_bytes, most_bytes)
+    bytes_max = max(retention_bytes // SEGMENT_SIZE_DIVISOR, SEGMENT_BYTES_MIN)
+    return min(config.metadata_log_segment_bytes, bytes_max)

@@ -57,7 +57,7 @@ class Peer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Transferred:
+class TransferResult:
     """The result of a leadership transfer."""
 
     former: NodeId
@@ -84,17 +84,17 @@ class StateMachine(Protocol):
     """
 
     async def on_snapshot(
-        self, snapshot_id: OffsetAndEpoch, pieces: Iterator[tuple[memoryview, ...]]
+        self, snapshot_id: OffsetAndEpoch, batch_groups: Iterator[tuple[memoryview, ...]]
     ) -> None:
         """Replace the state with this snapshot. `on_commit` then continues from its end offset.
 
         This is never called on the leader. Switch to the new state only after consuming all of
-        `pieces`, and keep the old state if iterating raises an error.
+        `batch_groups`, and keep the old state if iterating raises an error.
 
         Args:
             snapshot_id: End of the snapshot.
-            pieces: Its batches, including header and footer, with verified checksums. Iterating
-                reads the disk, so let other tasks run in between.
+            batch_groups: Its batches, including header and footer, with verified checksums.
+                Iterating reads the disk, so let other tasks run in between.
         """
         ...
 

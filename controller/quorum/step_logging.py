@@ -1,6 +1,6 @@
 """Log messages and metrics about changes of the Raft state. `recent_events` logs elections."""
 
-from controller.quorum.explanations import advise_without_leader, explain_other_voters
+from controller.quorum.explanations import advise_without_leader, explain_voters_mismatch
 from controller.raft.state import Download, Follower, RaftState, SavedState
 from klamm.common.clock import Clock
 from klamm.common.errors import CorruptLogError, NoSpaceError
@@ -42,7 +42,7 @@ class StepLogger:
             log_end=state.log.end_offset,
             voters=", ".join(map(str, state.voters.ids)),
         )
-        self._warn_of_other_voters(state)
+        self._warn_of_voters_mismatch(state)
         self._is_new = state.epoch == SavedState().epoch and state.log.end_offset == LOG_START
         if state.recovering is not None and self._is_new:
             _log.info("the disk is new: not voting until the other voters have responded")
@@ -185,10 +185,10 @@ class StepLogger:
     def _on_voters(self, after: RaftState) -> None:
         voters = ", ".join(map(str, after.voters.ids))
         _log.info("voters", voters=voters, offset=after.voter_history[-1][0])
-        self._warn_of_other_voters(after)
+        self._warn_of_voters_mismatch(after)
 
-    def _warn_of_other_voters(self, state: RaftState) -> None:
-        if self._has_static_voters and (difference := explain_other_voters(state)):
+    def _warn_of_voters_mismatch(self, state: RaftState) -> None:
+        if self._has_static_voters and (difference := explain_voters_mismatch(state)):
             _log.warning(difference)
 
     def _set_metrics(self, state: RaftState) -> None:

@@ -76,11 +76,13 @@ def derive_events(
     if leader == NO_NODE or not is_same_leader:
         if before.leader != NO_NODE:
             heard_ms = last.heard_ms if last.epoch == before.epoch else None
-            last = LastLeader(before.leader, before.epoch, heard_ms, _loss(before, event, after))
-            events.append(_lost(before, after, last.loss))
-        last, resigned = _on_resignation(last, before, event, now_ms)
-        events += resigned
-        events += _campaign(before, event, after)
+            last = LastLeader(
+                before.leader, before.epoch, heard_ms, _loss_reason(before, event, after)
+            )
+            events.append(_leader_lost_event(before, after, last.loss))
+        last, resignation_events = _on_resignation(last, before, event, now_ms)
+        events += resignation_events
+        events += _campaign_events(before, event, after)
         if leader not in (NO_NODE, after.config.me):
             events.append(
                 RaftEvent(kind=EventKind.BECAME_FOLLOWER, epoch=after.epoch, peer_id=leader)
@@ -88,7 +90,7 @@ def derive_events(
     if isinstance(event, RequestReceived) and isinstance(event.request, VoteRequest):
         events += _vote_events(before, event, after, effects)
     if after.truncations != before.truncations:
-        events += _truncation(before, after, effects)
+        events += _truncation_events(before, after, effects)
     if leader not in (NO_NODE, after.config.me) and _is_from_leader(event, leader):
         last = LastLeader(leader, after.epoch, now_ms, LossReason.UNSPECIFIED)
     return last, tuple(events)
@@ -157,7 +159,7 @@ def _on_resignation(
     return resigned, (raft_event,)
 
 
-def _loss(before: RaftState, event: Event, after: RaftState) -> LossReason:
+def _loss_reason(before: RaftState, event: Event, after: RaftState) -> LossReason:
     """Return the reason why this node lost its leader during this step."""
     if isinstance(after.role, Resigned) and after.role.end_request is not None:
         return after.role.end_request.reason
@@ -176,7 +178,7 @@ def _loss(before: RaftState, event: Event, after: RaftState) -> LossReason:
     return LossReason.FETCH_FAILED
 
 
-def _lost(before: RaftState, after: RaftState, loss: LossReason) -> RaftEvent:
+def _leader_lost_event(before: RaftState, after: RaftState, loss: LossReason) -> RaftEvent:
     if not isinstance(before.role, Leader):
         return RaftEvent(
             kind=EventKind.LOST_LEADER, epoch=before.epoch, peer_id=before.leader, loss=loss
@@ -190,9 +192,9 @@ def _lost(before: RaftState, after: RaftState, loss: LossReason) -> RaftEvent:
     )
 
 
-def _campaign(before: RaftState, event: Event, after: RaftState) -> Iterator[RaftEvent]:
+def _campaign_events(before: RaftState, event: Event, after: RaftState) -> Iterator[RaftEvent]:
     """Yield the events that describe this node's own election attempt."""
-    granted = _granted(before, event)
+    granted = _granting_voters(before, event)
     if _has_failed(before, event, after):
         assert isinstance(before.role, Prospective | Candidate)
         yield RaftEvent(
@@ -220,7 +222,7 @@ def _campaign(before: RaftState, event: Event, after: RaftState) -> Iterator[Raf
             yield RaftEvent(kind=EventKind.BECAME_LEADER, epoch=after.epoch, granting_voters=voters)
 
 
-def _granted(before: RaftState, event: Event) -> tuple[NodeId, ...]:
+def _granting_voters(before: RaftState, event: Event) -> tuple[NodeId, ...]:
     """Return the voters that granted our vote or pre-vote request, including in this event."""
     if not isinstance(before.role, Prospective | Candidate):
         return ()
@@ -237,8 +239,8 @@ def _has_failed(before: RaftState, event: Event, after: RaftState) -> bool:
     match before.role:
         case Prospective():
             return not isinstance(after.role, Prospective)
-        case Candidate(over=False):
-            return not isinstance(after.role, Candidate) or after.role.over
+        case Candidate(has_lost=False):
+            return not isinstance(after.role, Candidate) or after.role.has_lost
     return False
 
 
@@ -267,7 +269,9 @@ def _vote_events(
     )
 
 
-def _truncation(before: RaftState, after: RaftState, effects: Effects) -> Iterator[RaftEvent]:
+def _truncation_events(
+    before: RaftState, after: RaftState, effects: Effects
+) -> Iterator[RaftEvent]:
     """Yield an event for each Truncate effect.
 
     The state's truncation count is not enough, because it also counts installed snapshots.

@@ -54,11 +54,11 @@ def on_disk_full(state: RaftState, moment: Moment) -> Step:
             return resign.step_down(state, role, LossReason.DISK_FULL, moment)
         case Follower():
             deadline_ms = max(role.deadline_ms, moment.now_ms + state.config.fetch_timeout_ms)
-            retry_ms = moment.within(*DISK_FULL_RETRY_MS)
+            retry_ms = moment.random_deadline_ms(*DISK_FULL_RETRY_MS)
             role = replace(role, fetch=None, deadline_ms=deadline_ms, retry_ms=retry_ms)
             return replace(state, role=role), ()
     timeout_ms = state.config.election_timeout_ms
-    deadline_ms = moment.within(timeout_ms, 2 * timeout_ms)
+    deadline_ms = moment.random_deadline_ms(timeout_ms, 2 * timeout_ms)
     return replace(state, role=replace(role, deadline_ms=deadline_ms)), ()
 
 
@@ -90,16 +90,16 @@ def should_resign(state: RaftState, role: Leader, moment: Moment) -> bool:
         return False
     if state.high_watermark > state.flushed:
         return True
-    waited_for = max(state.high_watermark, role.epoch_start)
+    stalled_offset = max(state.high_watermark, role.epoch_start)
     silent_before_ms = moment.now_ms - state.config.fetch_timeout_ms
-    able = [
+    able_voters = [
         replica
         for replica in role.progress
         if state.vote_counts(replica.node_id)
         and not replica.recovering
-        and (replica.end_offset > waited_for or replica.fetched_ms <= silent_before_ms)
+        and (replica.end_offset > stalled_offset or replica.fetched_ms <= silent_before_ms)
     ]
-    return len(able) >= state.voters.majority
+    return len(able_voters) >= state.voters.majority
 
 
 def _settled_offset(state: RaftState) -> Offset:

@@ -213,7 +213,7 @@ class ChangeRefusal(Enum):
     NOT_LEADER = "this controller is not the leader"
     NOT_CLAIMED = "the leader has not committed anything in its epoch yet"
     HANDING_OVER = "leadership is being transferred"
-    CHANGE_UNDER_WAY = "the previous voter change is not committed yet"
+    CHANGE_IN_PROGRESS = "the previous voter change is not committed yet"
     INVALID = "the request is invalid"
     DUPLICATE_VOTER = "a voter with this id already exists"
     VOTER_NOT_FOUND = "no voter has this id and disk"
@@ -264,7 +264,7 @@ class RefuseRead:
 
 class TransferRefusal(Enum):
     NOT_LEADER = "this controller is not the leader"
-    UNDER_WAY = "another transfer is in progress"
+    IN_PROGRESS = "another transfer is in progress"
     NOT_A_VOTER = "there is no such voter"
     SILENT = "it is not responding"
     RECOVERING = "it has not recovered its log yet"

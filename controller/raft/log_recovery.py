@@ -81,12 +81,12 @@ def on_fetch_response(state: RaftState, response: FetchResponse) -> RaftState:
 
 def _least_log_end(state: RaftState, response: FetchResponse) -> Offset:
     """Return a lower bound on the leader's log end offset, based on the rest of its response."""
-    shown = [state.high_watermark, response.high_watermark]
+    lower_bounds = [state.high_watermark, response.high_watermark]
     if response.diverging is None and response.snapshot_id is None:
         # The logs agree, so the leader has at least everything that we have.
-        shown.append(state.log.end_offset)
-    shown += [Offset(batch.base_offset + batch.count) for batch in response.batches]
-    return max(shown)
+        lower_bounds.append(state.log.end_offset)
+    lower_bounds += [Offset(batch.base_offset + batch.count) for batch in response.batches]
+    return max(lower_bounds)
 
 
 def finish_recovery(state: RaftState) -> RaftState:
@@ -130,12 +130,12 @@ def on_pre_vote_request(
     role = state.role
     if not _is_recovering_empty_log(state) or not isinstance(role, Unattached):
         return state
-    if not state.admits(sender):
+    if not state.has_voter(sender):
         return state
     assert state.recovering is not None
     if request.log_end.offset > LOG_START or sender.node_id in state.recovering.empty_logs:
         return state
-    deadline_ms = min(role.deadline_ms, moment.within(*FIRST_START_DELAY_MS))
+    deadline_ms = min(role.deadline_ms, moment.random_deadline_ms(*FIRST_START_DELAY_MS))
     return replace(state, role=replace(role, deadline_ms=deadline_ms))
 
 
@@ -146,14 +146,14 @@ def on_vote_response(
     if not _is_recovering_empty_log(state):
         return state
     assert state.recovering is not None
-    reports_empty_log = response.log_is_empty and state.admits(disk)
+    reports_empty_log = response.log_is_empty and state.has_voter(disk)
     empty = state.recovering.empty_logs - {disk.node_id}
     empty |= {disk.node_id} if reports_empty_log else frozenset()
     if not empty.issuperset(state.others):
         return replace(state, recovering=replace(state.recovering, empty_logs=empty))
     role = state.role
     if isinstance(role, Unattached):
-        role = replace(role, deadline_ms=moment.within(*FIRST_START_DELAY_MS))
+        role = replace(role, deadline_ms=moment.random_deadline_ms(*FIRST_START_DELAY_MS))
     return replace(state, recovering=None, role=role)
 
 

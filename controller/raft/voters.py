@@ -16,8 +16,9 @@ leader to commit. Naming disks gradually is safe in both of the cases that can a
   record, its first Voters record is on a majority of the disks. Each of those disks now rejects the
   candidate, and a disk that voted for the candidate first would not have followed that leader. The
   argument requires that no replacement disk helps to commit the first record. So a recovering disk
-  counts only after that record is committed without it (`RaftState.was_named`), and an empty disk
-  skips recovery only if no other voter knew an older disk for the same node (`vote._response`).
+  counts only after that record is committed without it (`RaftState.is_disk_trusted`), and an empty
+  disk skips recovery only if no other voter knew an older disk for the same node
+  (`vote._response`).
 """
 
 from dataclasses import dataclass, replace
@@ -72,7 +73,7 @@ class VoterSet:
         return tuple(voter.node_id for voter in self.voters)
 
     @cached_property
-    def named_ids(self) -> frozenset[NodeId]:
+    def ids_with_directory(self) -> frozenset[NodeId]:
         """The ids of the voters with a known directory id. Do not rely on the iteration order."""
         return frozenset(voter.node_id for voter in self.voters if voter.directory_id is not None)
 
@@ -87,7 +88,7 @@ class VoterSet:
     def find(self, node_id: NodeId) -> Voter | None:
         return self._voter_by_id.get(node_id)
 
-    def admits(self, key: ReplicaKey) -> bool:
+    def has_voter(self, key: ReplicaKey) -> bool:
         """Whether this replica is a voter. Its directory id must match, if the voter has one."""
         voter = self.find(key.node_id)
         if voter is None:
@@ -107,13 +108,13 @@ class VoterSet:
     def with_endpoints(self, endpoints: "VoterSet") -> "VoterSet":
         """Return a copy with any missing endpoints filled in from `endpoints`."""
 
-        def found(voter: Voter) -> Voter:
+        def with_endpoint(voter: Voter) -> Voter:
             other = endpoints.find(voter.node_id)
             if voter.endpoint is not None or other is None or other.endpoint is None:
                 return voter
             return replace(voter, endpoint=other.endpoint)
 
-        return replace(self, voters=tuple(found(voter) for voter in self.voters))
+        return replace(self, voters=tuple(with_endpoint(voter) for voter in self.voters))
 
     def with_updated(self, voter: Voter) -> "VoterSet":
         """Return a copy in which `voter` replaces the voter with the same id."""

@@ -12,7 +12,7 @@ from typing import Any
 from controller.recovery.compare import Comparison, compare
 from controller.recovery.inspection import Survivor, inspect, locate, read_meta, records_from
 from controller.recovery.new_quorum import begin_new_quorum, divergence
-from controller.recovery.restore import Restored, restore
+from controller.recovery.restore import RestoreResult, restore
 from klamm.common.clock import SystemClock
 from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import format_uuid
@@ -55,27 +55,31 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
     if len({path.resolve() for path in paths}) < len(paths):
         raise StartError("A directory is listed twice.")
     locked = {path: locks.enter_context(hold_lock(path)) for path in paths}
-    compared = compare([inspect(files, path) for path in paths], options.voter)
-    found = describe(files, compared)
+    comparison = compare([inspect(files, path) for path in paths], options.voter)
+    description = describe(files, comparison)
     if options.output == "table":
-        _print(_format_comparison(found))
+        _print(_format_comparison(description))
     report = None
     if not options.dry_run:
-        _confirm(compared, sure=options.yes)
-        chosen = compared.chosen
+        _confirm(comparison, is_confirmed=options.yes)
+        chosen = comparison.chosen
         if not locked[chosen.path]:
             meta = chosen.meta
             directory = DataDirectory.open(chosen.path, meta.cluster_id, meta.node_id)
             locks.callback(directory.close)
-        report = asyncio.run(begin_new_quorum(files, compared, SystemClock(), getpass.getuser()))
+        report = asyncio.run(begin_new_quorum(files, comparison, SystemClock(), getpass.getuser()))
     if options.output == "json":
-        _print(json.dumps({**found, "account": None if report is None else str(report)}, indent=2))
+        _print(
+            json.dumps(
+                {**description, "account": None if report is None else str(report)}, indent=2
+            )
+        )
     elif report is None:
         _print("Nothing was changed.")
     else:
         _print(
-            f"Node {compared.chosen.meta.node_id} is the only voter as of epoch "
-            f"{compared.new_epoch}. Its log continues at a much higher offset. Report: {report}"
+            f"Node {comparison.chosen.meta.node_id} is the only voter as of epoch "
+            f"{comparison.new_epoch}. Its log continues at a much higher offset. Report: {report}"
         )
 
 
@@ -85,77 +89,77 @@ def _restore(options: argparse.Namespace, locks: ExitStack) -> None:
     meta = read_meta(files, path)
     directory = DataDirectory.open(path, meta.cluster_id, meta.node_id)
     locks.callback(directory.close)
-    done = asyncio.run(restore(files, options.restore.absolute(), path, SystemClock()))
+    result = asyncio.run(restore(files, options.restore.absolute(), path, SystemClock()))
     if options.output == "json":
-        _print(json.dumps(_restored(done), indent=2))
+        _print(json.dumps(_restore_json(result), indent=2))
         return
-    end = done.backup.end
-    origin = done.backup.origin
-    of = "" if origin is None else f" as it was in cluster {origin.cluster_id}"
+    end = result.backup.end
+    origin = result.backup.origin
+    source = "" if origin is None else f" as it was in cluster {origin.cluster_id}"
     _print(
-        f"Node {meta.node_id} has the metadata up to offset {end.offset}{of}. It is the only "
-        f"voter of {meta.cluster_id} as of epoch {done.epoch + 1}. Its log continues at offset "
-        f"{done.end.offset}."
+        f"Node {meta.node_id} has the metadata up to offset {end.offset}{source}. It is the only "
+        f"voter of {meta.cluster_id} as of epoch {result.epoch + 1}. Its log continues at offset "
+        f"{result.end.offset}."
     )
 
 
-def _restored(done: Restored) -> dict[str, Any]:
-    backup = done.backup
-    origin = done.backup.origin
+def _restore_json(result: RestoreResult) -> dict[str, Any]:
+    backup = result.backup
+    origin = result.backup.origin
     return {
-        "cluster_id": done.meta.cluster_id,
-        "node_id": done.meta.node_id,
+        "cluster_id": result.meta.cluster_id,
+        "node_id": result.meta.node_id,
         "offset": backup.end.offset,
         "epoch": backup.end.epoch,
-        "new_offset": done.end.offset,
-        "new_epoch": done.epoch + 1,
+        "new_offset": result.end.offset,
+        "new_epoch": result.epoch + 1,
         "from_cluster_id": None if origin is None else origin.cluster_id,
         "taken_timestamp_ms": None if origin is None else origin.taken_ms,
     }
 
 
-def _confirm(compared: Comparison, *, sure: bool) -> None:
-    if compared.has_majority:
+def _confirm(comparison: Comparison, *, is_confirmed: bool) -> None:
+    if comparison.has_majority:
         raise StartError(
             "A majority of the voters survived: start those nodes, and they will elect a leader "
             "without losing data. Nothing was changed."
         )
-    if not compared.chosen.intact:
+    if not comparison.chosen.intact:
         raise StartError(
             "All surviving logs are damaged, so no node can start from them. Nothing was changed. "
             "Restore a backup or an intact snapshot with `klamm metadata restore`."
         )
-    if sure:
+    if is_confirmed:
         return
     sys.stderr.write("Type the cluster id to continue: ")
     sys.stderr.flush()
-    if sys.stdin.readline().strip() != compared.chosen.meta.cluster_id:
+    if sys.stdin.readline().strip() != comparison.chosen.meta.cluster_id:
         raise StartError("That is not the cluster id. Nothing was changed.")
 
 
-def describe(files: SystemFiles, compared: Comparison) -> dict[str, Any]:
+def describe(files: SystemFiles, comparison: Comparison) -> dict[str, Any]:
     """Return the comparison as JSON-compatible data for the operator to review."""
-    chosen = compared.chosen
-    voters = compared.voters
+    chosen = comparison.chosen
+    voters = comparison.voters
     return {
         "cluster_id": chosen.meta.cluster_id,
         "voters": [] if voters is None else list(voters.ids),
-        "has_majority": compared.has_majority,
+        "has_majority": comparison.has_majority,
         "chosen": chosen.meta.node_id,
-        "chosen_votes": compared.chosen_is_voter,
+        "chosen_votes": comparison.chosen_is_voter,
         "unknown_from_offset": chosen.end_offset,
-        "new_epoch": compared.new_epoch,
-        "survivors": [_survivor(files, compared, survivor) for survivor in compared.survivors],
+        "new_epoch": comparison.new_epoch,
+        "survivors": [_survivor(files, comparison, survivor) for survivor in comparison.survivors],
     }
 
 
-def _survivor(files: SystemFiles, compared: Comparison, survivor: Survivor) -> dict[str, Any]:
-    ends = [end for end in compared.common_ends.values() if end is not None]
-    common = compared.common_ends.get(survivor.meta.node_id)
-    begin_at = min(ends, default=None) if survivor is compared.chosen else common
-    shown: list[str] = []
+def _survivor(files: SystemFiles, comparison: Comparison, survivor: Survivor) -> dict[str, Any]:
+    ends = [end for end in comparison.common_ends.values() if end is not None]
+    common = comparison.common_ends.get(survivor.meta.node_id)
+    begin_at = min(ends, default=None) if survivor is comparison.chosen else common
+    records: list[str] = []
     if begin_at is not None:
-        shown = records_from(files, survivor, begin_at, RECORDS_SHOWN_MAX)
+        records = records_from(files, survivor, begin_at, RECORDS_SHOWN_MAX)
     return {
         "node_id": survivor.meta.node_id,
         "directory_id": format_uuid(survivor.meta.directory_id),
@@ -163,42 +167,45 @@ def _survivor(files: SystemFiles, compared: Comparison, survivor: Survivor) -> d
         "epoch": survivor.epoch,
         "last_epoch": survivor.last_epoch,
         "log_start_offset": survivor.start,
-        **({} if survivor is compared.chosen else divergence(compared, survivor.meta.node_id)),
+        **({} if survivor is comparison.chosen else divergence(comparison, survivor.meta.node_id)),
         "end_offset": survivor.end_offset,
         "whole": survivor.intact,
         "notices": list(survivor.notices),
-        "records_after_common_end": shown,
+        "records_after_common_end": records,
     }
 
 
-def _format_comparison(found: dict[str, Any]) -> str:
-    lines = [
-        f"Cluster {found['cluster_id']}, voters {found['voters']} according to the chosen log."
-    ]
-    for node in found["survivors"]:
+def _format_comparison(description: dict[str, Any]) -> str:
+    heading = (
+        f"Cluster {description['cluster_id']}, voters {description['voters']} according to the "
+        "chosen log."
+    )
+    lines = [heading]
+    for node in description["survivors"]:
         lines.append(
             f"  node {node['node_id']}: epoch {node['epoch']}, log {node['log_start_offset']} to "
             f"{node['end_offset']}, last epoch {node['last_epoch']}  ({node['path']})"
         )
         lines += [f"    ! {notice}" for notice in node["notices"]]
-        if node["node_id"] != found["chosen"]:
+        if node["node_id"] != description["chosen"]:
             common = node["common_end"]
             dropped = node["records_not_in_chosen"]
             where = "up to an unknown offset" if common is None else f"up to offset {common}"
             lines.append(f"    matches the chosen log {where}; records to be dropped: {dropped}")
-        if node["records_after_common_end"] and node["node_id"] == found["chosen"]:
+        if node["records_after_common_end"] and node["node_id"] == description["chosen"]:
             lines.append("    records that are kept, but missing from some of the other logs:")
         lines += [f"    {record}" for record in node["records_after_common_end"]]
     lines.append(
-        f"Node {found['chosen']} was chosen to be the only voter as of epoch {found['new_epoch']}."
+        f"Node {description['chosen']} was chosen to be the only voter as of epoch "
+        f"{description['new_epoch']}."
     )
-    if not found["chosen_votes"]:
+    if not description["chosen_votes"]:
         lines.append(
             "  ! It is not a voter according to this log: it was removed, or was an observer. Are "
-            f"voters {found['voters']} permanently lost?"
+            f"voters {description['voters']} permanently lost?"
         )
     lines.append(
-        f"Committed records from offset {found['unknown_from_offset']} onward may be lost, "
+        f"Committed records from offset {description['unknown_from_offset']} onward may be lost, "
         "because they may have existed only on the lost voters."
     )
     return "\n".join(lines)

@@ -38,7 +38,7 @@ class Comparison:
             return False
         keys = {_key(survivor) for survivor in self.survivors if survivor.can_vote}
         present = sum(
-            any(_admits(self.voters, key, id_) for key in keys) for id_ in self.voters.ids
+            any(_is_voter(self.voters, key, id_) for key in keys) for id_ in self.voters.ids
         )
         return present >= self.voters.majority
 
@@ -49,7 +49,9 @@ class Comparison:
         If not, it was removed or is an observer, and the real voters may still be running.
         """
         key = _key(self.chosen)
-        return self.voters is None or any(_admits(self.voters, key, id_) for id_ in self.voters.ids)
+        return self.voters is None or any(
+            _is_voter(self.voters, key, id_) for id_ in self.voters.ids
+        )
 
     @property
     def new_epoch(self) -> Epoch:
@@ -63,7 +65,7 @@ class Comparison:
         """
         key = _key(self.chosen)
         known = self.voters.find(key.node_id) if self.voters is not None else None
-        gone = list(self.voters.removed) if self.voters is not None else []
+        excluded = list(self.voters.removed) if self.voters is not None else []
         others = [_key(survivor) for survivor in self.survivors]
         if self.voters is not None:
             others += [
@@ -71,10 +73,12 @@ class Comparison:
                 for voter in self.voters.voters
                 if voter.directory_id is not None
             ]
-        gone += [other for other in dict.fromkeys(others) if other != key and other not in gone]
+        excluded += [
+            other for other in dict.fromkeys(others) if other != key and other not in excluded
+        ]
         endpoint = None if known is None else known.endpoint
         voter = Voter(node_id=key.node_id, directory_id=key.directory_id, endpoint=endpoint)
-        removed = tuple(replica for replica in gone if replica != key)[-REMOVED_MAX:]
+        removed = tuple(replica for replica in excluded if replica != key)[-REMOVED_MAX:]
         return VoterSet((voter,), removed)
 
 
@@ -165,5 +169,5 @@ def _key(survivor: Survivor) -> ReplicaKey:
     return ReplicaKey(node_id=meta.node_id, directory_id=meta.directory_id)
 
 
-def _admits(voters: VoterSet, key: ReplicaKey, id_: NodeId) -> bool:
-    return key.node_id == id_ and voters.admits(key)
+def _is_voter(voters: VoterSet, key: ReplicaKey, id_: NodeId) -> bool:
+    return key.node_id == id_ and voters.has_voter(key)

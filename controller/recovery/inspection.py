@@ -138,7 +138,7 @@ class _Inspection:
             batches = ()  # The snapshot supersedes this log, which had not been deleted yet.
         first = batches[0] if batches else None
         if first is not None and first.base_offset > start:
-            self._damage(
+            self._mark_damaged(
                 f"the log starts at offset {first.base_offset}, but there is no intact snapshot "
                 "of the state before it"
             )
@@ -172,40 +172,40 @@ class _Inspection:
         if bounds is not None:
             epoch = max(epoch, bounds.epoch)
             if bounds.recovery_reason:
-                self._refuse_vote(f"the node cannot vote: {bounds.recovery_reason}")
+                self._mark_unable_to_vote(f"the node cannot vote: {bounds.recovery_reason}")
         return epoch
 
     def _read_bounds(self) -> Bounds | None:
         try:
             return read_bounds(self._files, self._path)
         except (CorruptCheckpointError, ValueError) as error:
-            self._refuse_vote(f"quorum-bounds cannot be used: {error}")
+            self._mark_unable_to_vote(f"quorum-bounds cannot be used: {error}")
             return None
 
     def _compare_bounds(self, end: Offset) -> None:
         bounds = self._bounds
         if bounds is not None and end < bounds.end_offset:
-            self._damage(f"the log ends at {end}, but was durable up to {bounds.end_offset}")
+            self._mark_damaged(f"the log ends at {end}, but was durable up to {bounds.end_offset}")
 
-    def _damage(self, what: str) -> None:
+    def _mark_damaged(self, what: str) -> None:
         self._intact = False
-        self._refuse_vote(what)
+        self._mark_unable_to_vote(what)
 
-    def _refuse_vote(self, what: str) -> None:
+    def _mark_unable_to_vote(self, what: str) -> None:
         self._can_vote = False
         self._notices.append(what)
 
     def _snapshot(self) -> tuple[Offset, Epoch]:
         """Find the latest intact snapshot, remember its voters, and return its id."""
         snapshots = SnapshotFiles(self._files, self._log)
-        for position in reversed(snapshots.list()):
+        for snapshot_id in reversed(snapshots.list()):
             try:
-                snapshots.verify(position)
-                self._voters = voters_of(partial(snapshots.read, position))
+                snapshots.verify(snapshot_id)
+                self._voters = voters_of(partial(snapshots.read, snapshot_id))
             except (CorruptSnapshotError, CorruptBatchError, ValueError) as error:
                 self._notices.append(str(error))
                 continue
-            return position.offset, position.epoch
+            return snapshot_id.offset, snapshot_id.epoch
         return Offset(0), Epoch(-1)
 
     def _batches(self, snapshot_end: Offset) -> tuple[Batch, ...]:
@@ -215,7 +215,7 @@ class _Inspection:
             data = self._read(name)
             begin = Offset(int(name.removesuffix(".log")))
             if found and found[-1].next_offset != begin:
-                self._damage(f"{name} does not start where the previous segment ends")
+                self._mark_damaged(f"{name} does not start where the previous segment ends")
                 break
             damage = find_damage(data, begin, epochs_checksummed=True)
             intact = data if damage is None else data[: damage[0]]
@@ -226,7 +226,7 @@ class _Inspection:
                 if name == names[-1] and self._is_torn(data, damage[0], expected):
                     self._notices.append(f"ignored a torn write at the end of the log: {where}")
                 else:
-                    self._damage(f"ignored everything after the damage: {where}: {damage[1]}")
+                    self._mark_damaged(f"ignored everything after the damage: {where}: {damage[1]}")
                 break
         return tuple(found)
 
@@ -303,15 +303,15 @@ def _format_control(kind: int) -> str:
 
 def _format_fields(message: Message) -> str:
     """Format the fields that are set, for example `topic(topic_id=…, name=orders)`."""
-    shown: list[str] = []
+    fields: list[str] = []
     for field, value in message.ListFields():
         values = list(value) if isinstance(value, MutableSequence) else [value]
         for entry in values:
             if isinstance(entry, Message):
-                shown.append(f"{field.name}({_format_fields(entry)})")
+                fields.append(f"{field.name}({_format_fields(entry)})")
             else:
-                shown.append(f"{field.name}={_format_scalar(entry)}")
-    return ", ".join(shown)
+                fields.append(f"{field.name}={_format_scalar(entry)}")
+    return ", ".join(fields)
 
 
 def _format_scalar(value: object) -> object:

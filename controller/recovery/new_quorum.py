@@ -14,7 +14,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from controller.quorum.control_records import snapshot_pieces
+from controller.quorum.control_records import encode_snapshot
 from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import SaveQuorumState
@@ -35,11 +35,13 @@ READ_BYTES_MAX = 4 * 1024 * 1024
 """How much of the log is read at a time."""
 
 
-async def begin_new_quorum(files: Files, compared: Comparison, clock: Clock, who: str) -> Path:
+async def begin_new_quorum(
+    files: Files, comparison: Comparison, clock: Clock, operator: str
+) -> Path:
     """Durably make the chosen controller the only voter of a new quorum.
 
     Args:
-        who: The operator's name, for the report.
+        operator: The operator's name, for the report.
 
     Returns:
         The path of the report.
@@ -48,14 +50,14 @@ async def begin_new_quorum(files: Files, compared: Comparison, clock: Clock, who
         StartError: The disk failed, or the log is damaged. The directory then holds either the old
             quorum or the new one, never a mixture.
     """
-    chosen = compared.chosen
-    epoch = compared.new_epoch
+    chosen = comparison.chosen
+    epoch = comparison.new_epoch
     # Without peers, damaged records cannot be fetched again, so the log must not be truncated.
     store = LogStore.open(files, chosen.path, clock, LogConfig(), has_peers=no_peers)
     try:
-        part, begins_at = await _snapshot(store, compared, clock)
+        part, begins_at = await _snapshot(store, comparison, clock)
         report = chosen.path / f"quorum-recovery-{epoch:010d}.json"
-        text = json.dumps(_report(compared, begins_at, clock.wall_ms(), who), indent=2)
+        text = json.dumps(_report(comparison, begins_at, clock.wall_ms(), operator), indent=2)
         write_atomically(files, report, text.encode() + b"\n")
         await store.save(SaveQuorumState(epoch=epoch, voted_for=None, leader=NO_NODE))
         part.finish()
@@ -68,21 +70,23 @@ async def begin_new_quorum(files: Files, compared: Comparison, clock: Clock, who
     return report
 
 
-async def _snapshot(store: LogStore, compared: Comparison, clock: Clock) -> tuple[PartFile, Offset]:
+async def _snapshot(
+    store: LogStore, comparison: Comparison, clock: Clock
+) -> tuple[PartFile, Offset]:
     """Write the snapshot under a temporary name, and return the file and its offset."""
     loader = await _replay(store)
-    if loader.end.offset != compared.chosen.end_offset:
+    if loader.end.offset != comparison.chosen.end_offset:
         raise StartError(f"The log now ends at {loader.end.offset}. Nothing was changed.")
     image = bump_epochs(loader.image, clock.wall_ms(), random_uuid())
-    pieces = snapshot_pieces(
+    batches = encode_snapshot(
         image,
-        compared.new_voters,
+        comparison.new_voters,
         last_timestamp_ms=loader.last_timestamp_ms,
         timestamp_ms=clock.wall_ms(),
     )
     part = store.snapshots.create(image.provenance)
-    for piece, _ in pieces:
-        part.append(piece)
+    for batch, _ in batches:
+        part.append(batch)
     part.verify()
     return part, image.provenance.offset
 
@@ -94,35 +98,39 @@ def _close(store: LogStore) -> None:
         return  # All data was flushed, or another error is being raised already.
 
 
-def _report(compared: Comparison, begins_at: Offset, now_ms: int, who: str) -> dict[str, Any]:
-    chosen = compared.chosen
+def _report(
+    comparison: Comparison, begins_at: Offset, now_ms: int, operator: str
+) -> dict[str, Any]:
+    chosen = comparison.chosen
     return {
         "version": 1,
-        "who": who,
+        "who": operator,
         "timestamp_ms": now_ms,
         "cluster_id": chosen.meta.cluster_id,
-        "epoch": compared.new_epoch,
+        "epoch": comparison.new_epoch,
         "log_begins_at": begins_at,
         "holds_if": f"the log starts at or above offset {begins_at}",
         "chosen": chosen.meta.node_id,
         "unknown_from_offset": chosen.end_offset,
         "dropped": [
-            {"node_id": survivor.meta.node_id, **divergence(compared, survivor.meta.node_id)}
-            for survivor in compared.survivors
+            {"node_id": survivor.meta.node_id, **divergence(comparison, survivor.meta.node_id)}
+            for survivor in comparison.survivors
             if survivor is not chosen
         ],
         "removed_voters": [
             {"id": replica.node_id, "directory_id": format_uuid(replica.directory_id)}
-            for replica in compared.new_voters.removed
+            for replica in comparison.new_voters.removed
             if replica.directory_id is not None
         ],
     }
 
 
-def divergence(compared: Comparison, node_id: int) -> dict[str, Any]:
+def divergence(comparison: Comparison, node_id: int) -> dict[str, Any]:
     """Describe where another surviving controller's log diverges from the chosen log."""
-    survivor = next(survivor for survivor in compared.survivors if survivor.meta.node_id == node_id)
-    common = compared.common_ends.get(survivor.meta.node_id)
+    survivor = next(
+        survivor for survivor in comparison.survivors if survivor.meta.node_id == node_id
+    )
+    common = comparison.common_ends.get(survivor.meta.node_id)
     return {
         "common_end": common,
         "end_offset": survivor.end_offset,

@@ -14,7 +14,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 
 from controller.active.decisions import MetadataStateMachine
-from controller.quorum.control_records import snapshot_pieces
+from controller.quorum.control_records import encode_snapshot
 from controller.quorum.quorum import Quorum
 from controller.server.freshness import Freshness
 from klamm.common.clock import Clock
@@ -42,7 +42,7 @@ STALL_MS = 30_000
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """One piece of a backup file."""
+    """One part of a backup file."""
 
     offset: Offset
     """The metadata log offset at which the backup was taken."""
@@ -89,11 +89,11 @@ class Backups:
             raise OverloadedError(f"this controller is already sending {BACKUPS_MAX} backups")
         self._running += 1
         try:
-            offset, pieces = await self._begin(consistency)
+            offset, batches = await self._begin(consistency)
             # The timeout is active only while the caller handles a chunk.
             loop = asyncio.get_running_loop()
             async with (
-                aclosing(self._chunks(offset, pieces)) as chunks,
+                aclosing(self._chunks(offset, batches)) as chunks,
                 asyncio.timeout(None) as deadline,
             ):
                 async for chunk in chunks:
@@ -121,31 +121,31 @@ class Backups:
             taken_timestamp_ms=now_ms,
             taken_by=self._quorum.node_id,
         )
-        pieces = snapshot_pieces(
+        batches = encode_snapshot(
             image,
             self._quorum.voters,
             last_timestamp_ms=self._metadata.last_timestamp_ms,
             timestamp_ms=now_ms,
             backup=origin,
         )
-        return end.offset, pieces
+        return end.offset, batches
 
     async def _chunks(
-        self, offset: Offset, pieces: Iterator[tuple[bytes, Offset]]
+        self, offset: Offset, batches: Iterator[tuple[bytes, Offset]]
     ) -> AsyncGenerator[Chunk]:
         """Combine snapshot batches into chunks, pausing regularly to let other tasks run."""
         began_ns = self._now_ns()
         position = 0
-        waiting = bytearray()
+        buffer = bytearray()
         count = 0
-        for piece, end_offset in pieces:
-            if len(waiting) >= CHUNK_BYTES:
-                yield Chunk(offset, position, bytes(waiting), count, last=False)
-                position = position + len(waiting)
-                waiting = bytearray()
-            waiting += piece
+        for batch, end_offset in batches:
+            if len(buffer) >= CHUNK_BYTES:
+                yield Chunk(offset, position, bytes(buffer), count, last=False)
+                position = position + len(buffer)
+                buffer = bytearray()
+            buffer += batch
             count = end_offset
             if self._now_ns() - began_ns >= ENCODE_MS_MAX * 1_000_000:
                 await asyncio.sleep(PAUSE_MS / 1_000)
                 began_ns = self._now_ns()
-        yield Chunk(offset, position, bytes(waiting), count, last=True)
+        yield Chunk(offset, position, bytes(buffer), count, last=True)

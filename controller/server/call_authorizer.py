@@ -70,10 +70,10 @@ class Action(NamedTuple):
 
     def __str__(self) -> str:
         """Describe the action for an error message, for example `CREATE the topic orders`."""
-        of_cluster = self.resource_type is AclResourceType.CLUSTER
+        is_cluster = self.resource_type is AclResourceType.CLUSTER
         kind = self.resource_type.name.lower()
-        named = "cluster" if of_cluster else f"{kind} {self.shown_name or self.name}"
-        return f"{self.operation.name} the {named}{WILDCARD if self.is_prefix else ''}"
+        resource = "cluster" if is_cluster else f"{kind} {self.shown_name or self.name}"
+        return f"{self.operation.name} the {resource}{WILDCARD if self.is_prefix else ''}"
 
 
 ActionsOf = Callable[[Any, MetadataImage], Iterable[Action]]
@@ -219,7 +219,7 @@ _BROKER_METHODS = frozenset(
 )
 _QUORUM = f"{_PACKAGE}QuorumService/"
 _FETCH = f"{_QUORUM}Fetch"
-_OF_ANY_CLUSTER = (_QUORUM, f"{_PACKAGE}MetadataService/FindController")
+_CROSS_CLUSTER_METHODS = (_QUORUM, f"{_PACKAGE}MetadataService/FindController")
 """Methods that even a broker from another cluster may call.
 
 The response tells such a broker that it has reached the wrong cluster.
@@ -287,7 +287,7 @@ class CallAuthorizer:
         """
         if not method.startswith(_PACKAGE):
             return None  # Health checks and reflection are open to all.
-        if self._is_of_another_cluster(context) and not method.startswith(_OF_ANY_CLUSTER):
+        if self._is_of_another_cluster(context) and not method.startswith(_CROSS_CLUSTER_METHODS):
             raise UnreachableError("the controller at this address belongs to a different cluster")
         principal, valid_s = await self._principal(context)
         requester = Requester(principal, _host(context.peer()))
@@ -317,7 +317,7 @@ class CallAuthorizer:
 
         Raises the same errors as `check`.
         """
-        authorizer = await self._known_acls(method)
+        authorizer = await self._authorizer_for(method)
         if self._current is None:
             return self._permit(authorizer, method, request, requester)
         if not must_catch_up_first(method, request):
@@ -336,33 +336,33 @@ class CallAuthorizer:
         Raises:
             ApiError, BadRequestError: See `check`.
         """
-        needed = _needed(authorizer, method, request, requester)
-        actions = _actions(needed, request, self._image())
-        allowed_by = self._check_all(authorizer, requester, actions)
+        required = _required_actions(authorizer, method, request, requester)
+        actions = _actions(required, request, self._image())
+        checked_acls = self._check_all(authorizer, requester, actions)
         if hasattr(request, "principal"):
-            _attribute(authorizer, request, requester)
+            _set_principal(authorizer, request, requester)
 
         async def renew() -> None:
-            nonlocal allowed_by
-            latest = await self._known_acls(method)
+            nonlocal checked_acls
+            latest = await self._authorizer_for(method)
             if self._current is not None:
                 await self._current.catch_up_with_stream(method)
-            if latest.acls is not allowed_by and callable(needed):
+            if latest.acls is not checked_acls and callable(required):
                 await self._renewals.wait()
-            if latest.acls is not allowed_by:
-                allowed_by = self._check_all(latest, requester, actions)
+            if latest.acls is not checked_acls:
+                checked_acls = self._check_all(latest, requester, actions)
 
         def check_rights(image: MetadataImage) -> None:
             # A newer image may resolve a topic id that was unknown, and so needed no right.
-            if image.acls is not allowed_by or needed is _delete_topics:
-                of_image = authorizer
+            if image.acls is not checked_acls or required is _delete_topics:
+                image_authorizer = authorizer
                 if self._current is not None and image.acls is not authorizer.acls:
-                    of_image = self._current.of_pending(image)
-                self._check_all(of_image, requester, _actions(needed, request, image))
+                    image_authorizer = self._current.pending_authorizer(image)
+                self._check_all(image_authorizer, requester, _actions(required, request, image))
 
         return Permit(renew=renew, check_rights=check_rights)
 
-    async def _known_acls(self, method: str) -> Authorizer:
+    async def _authorizer_for(self, method: str) -> Authorizer:
         """Return the authorizer that currently applies to this method.
 
         Raises:
@@ -371,7 +371,7 @@ class CallAuthorizer:
         assert self._authorizer is not None, "calls are authorized"
         if self._startup is not None and not self._startup.is_caught_up:
             if method.startswith(_QUORUM):
-                return await self._startup.of_own_log()
+                return await self._startup.own_log_authorizer()
             await self._startup.wait_caught_up()
         return self._authorizer
 
@@ -427,8 +427,8 @@ class CallAuthorizer:
                         raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
                     left_ms = token.expires_ms - self._clock.wall_ms()
                     return f"User:{token.user}", max(0, left_ms) / 1_000
-        shown = context.auth_context().get("x509_pem_cert")
-        return principal_of(self._rules, *shown) if shown else ANONYMOUS, None
+        certificates = context.auth_context().get("x509_pem_cert")
+        return principal_of(self._rules, *certificates) if certificates else ANONYMOUS, None
 
 
 def principal_of(rules: PrincipalRules, certificate: bytes) -> str:
@@ -439,7 +439,7 @@ def principal_of(rules: PrincipalRules, certificate: bytes) -> str:
     return rules.principal(_subject(certificate))
 
 
-def _needed(
+def _required_actions(
     authorizer: Authorizer, method: str, request: Any, requester: Requester
 ) -> tuple[Action, ...] | ActionsOf:
     """Return what a call requires. A node needs no further right to forward a user's request."""
@@ -449,12 +449,12 @@ def _needed(
 
 
 def _actions(
-    needed: tuple[Action, ...] | ActionsOf, request: Any, image: MetadataImage
+    required: tuple[Action, ...] | ActionsOf, request: Any, image: MetadataImage
 ) -> tuple[Action, ...]:
-    return tuple(needed(request, image)) if callable(needed) else needed
+    return tuple(required(request, image)) if callable(required) else required
 
 
-def _attribute(authorizer: Authorizer, request: Any, requester: Requester) -> None:
+def _set_principal(authorizer: Authorizer, request: Any, requester: Requester) -> None:
     """Make the caller the author of a change, unless it is a node that names another user."""
     is_node = _allows(authorizer, requester, CLUSTER_ACTION)
     if not (is_node and request.principal):

@@ -17,10 +17,10 @@ _log = logger(__name__)
 
 INTERVAL_S = 1.0
 
-WARN_SHARE = 0.8
+WARN_RATIO = 0.8
 """The fraction of the limit at which a warning is logged, as in etcd."""
 
-CLEAR_SHARE = 0.7
+CLEAR_RATIO = 0.7
 """The fraction of the limit below which the warning is cleared."""
 
 
@@ -44,10 +44,10 @@ async def warn_near_limit(port: int, limit: int) -> None:
     is_near = False
     while True:
         await asyncio.sleep(INTERVAL_S)
-        if not is_near and len(_descriptors()) < WARN_SHARE * limit:
+        if not is_near and len(_descriptors()) < WARN_RATIO * limit:
             continue
         hosts = by_host(port)
-        if not is_near and hosts.total() >= WARN_SHARE * limit:
+        if not is_near and hosts.total() >= WARN_RATIO * limit:
             is_near = True
             ((host, count),) = hosts.most_common(1)
             _log.warning(
@@ -58,7 +58,7 @@ async def warn_near_limit(port: int, limit: int) -> None:
                 busiest_host=normalize_address(host),
                 from_that_host=count,
             )
-        elif is_near and hosts.total() < CLEAR_SHARE * limit:
+        elif is_near and hosts.total() < CLEAR_RATIO * limit:
             is_near = False
             _log.info("no longer close to the connection limit", connections=hosts.total())
 

@@ -110,7 +110,7 @@ class CurrentAcls:
                 pb.Consistency(level=pb.CONSISTENCY_LEVEL_BOUNDED, min_offset=committed)
             )
 
-    def of_pending(self, image: MetadataImage) -> Authorizer:
+    def pending_authorizer(self, image: MetadataImage) -> Authorizer:
         """Return an authorizer for ACLs that are not committed yet. Use it before any `await`."""
         self._pending_acls = image.acls
         return self._pending

@@ -15,7 +15,7 @@ from klamm.metadata.image import MetadataImage
 from klamm.quorum_status.periodic_task import PeriodicTask
 from klamm.telemetry import metrics
 
-OF_CLUSTER = (
+CLUSTER_GAUGES = (
     metrics.CONTROLLER_BROKERS,
     metrics.CONTROLLER_TOPICS,
     metrics.CONTROLLER_PARTITIONS,
@@ -55,10 +55,10 @@ class Gauges:
         metrics.RAFT_HIGH_WATERMARK.set(quorum.high_watermark)
         metrics.RAFT_LOG_END_OFFSET.set(quorum.log_end.offset)
         metrics.RAFT_LOG_END_EPOCH.set(quorum.log_end.epoch)
-        held = quorum.snapshots
-        metrics.SNAPSHOT_BYTES.set(held[-1].size_bytes if held else 0)
+        snapshots = quorum.snapshots
+        metrics.SNAPSHOT_BYTES.set(snapshots[-1].size_bytes if snapshots else 0)
         metrics.SNAPSHOT_AGE.set(self._snapshots.age_ms / 1_000)
-        metrics.SNAPSHOTS_LOADED.set(self._snapshots.loaded)
+        metrics.SNAPSHOTS_LOADED.set(self._snapshots.loaded_count)
         metrics.CONTROLLER_ACTIVE.set(quorum.leader == quorum.node_id)
         metrics.CONTROLLER_LAST_COMMITTED_OFFSET.set(quorum.high_watermark - 1)
         with suppress(StorageError):  # The next append will stop the node.
@@ -69,8 +69,8 @@ class Gauges:
         active = sum(broker.active for broker in image.brokers.values())
         metrics.CONTROLLER_LAST_APPLIED_OFFSET.set(image.provenance.offset - 1)
         lag_s = time.time() - self._metadata.last_timestamp_ms / 1_000
-        leads = self._quorum.leader == self._quorum.node_id
-        metrics.CONTROLLER_LAST_APPLIED_LAG.set(0 if leads else max(0, lag_s))
+        is_leader = self._quorum.leader == self._quorum.node_id
+        metrics.CONTROLLER_LAST_APPLIED_LAG.set(0 if is_leader else max(0, lag_s))
         metrics.METADATA_VERSION.set(image.features.get(METADATA_VERSION, 0))
         metrics.CONTROLLER_BROKERS.labels("active").set(active)
         metrics.CONTROLLER_BROKERS.labels("fenced").set(len(image.brokers) - active)
@@ -99,4 +99,4 @@ def _count_and_format(image: MetadataImage, *, has_leader: bool) -> bytes:
     metrics.CONTROLLER_PARTITIONS.set(len(partitions))
     metrics.CONTROLLER_OFFLINE_PARTITIONS.set(offline)
     metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE.set(len(partitions) - offline - preferred)
-    return metrics.exposition(metrics.CONTROLLER, unknown=() if has_leader else OF_CLUSTER)
+    return metrics.exposition(metrics.CONTROLLER, unknown=() if has_leader else CLUSTER_GAUGES)

@@ -84,10 +84,10 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
         handler = await continuation(handler_call_details)
         if handler is None:
             return None  # UNIMPLEMENTED
-        return _check(handler, partial(self.check, handler_call_details.method))
+        return _with_check(handler, partial(self.check, handler_call_details.method))
 
 
-def _check(
+def _with_check(
     handler: "Handler", check: "Callable[[Context, Any], Awaitable[Permit | None]]"
 ) -> "Handler":
     """Wrap a handler so that `check` runs first. Client-only streaming is not supported."""
@@ -121,9 +121,9 @@ def _check(
             return
         permit = await authorize(context, first)
         try:
-            permitted = _Stream(context, permit)
-            request = permitted.requests(first) if handler.request_streaming else first
-            await permitted.send(handle(request, context))
+            guarded_stream = _Stream(context, permit)
+            request = guarded_stream.requests(first) if handler.request_streaming else first
+            await guarded_stream.send(handle(request, context))
         finally:
             permit.on_end()
 
@@ -205,10 +205,10 @@ class _Stream:
             await asyncio.get_running_loop().create_future()
 
 
-async def _run(handled: Awaitable[Any]) -> Any:
+async def _run(handling: Awaitable[Any]) -> Any:
     """Await a handler. A MemoryError stops the whole process (klamm/node.py)."""
     try:
-        return await handled
+        return await handling
     except MemoryError as error:
         asyncio.get_running_loop().call_exception_handler({"exception": error})
         raise

@@ -41,9 +41,9 @@ def users(image: MetadataImage) -> RecordsByKey:
     """List users' SCRAM credentials, with the salts and keys removed."""
     return {
         _key(*user): UserScramCredentialRecord(
-            user, kept._replace(salt=b"", stored_key=b"", server_key=b"")
+            user, credential._replace(salt=b"", stored_key=b"", server_key=b"")
         )
-        for user, kept in image.scram.items()
+        for user, credential in image.scram.items()
     }
 
 
@@ -53,9 +53,9 @@ def configs(image: MetadataImage) -> RecordsByKey:
         _key(kind.name, name, key): ConfigRecord(
             kind, name, key, redacted(key, value) if kind is ResourceType.BROKER else value
         )
-        for (kind, name), own in image.configs.items()
+        for (kind, name), values in image.configs.items()
         if kind is not ResourceType.TOPIC
-        for key, value in own.items()
+        for key, value in values.items()
     }
 
 

@@ -42,7 +42,7 @@ class OwnIdentity:
         self._stored_uid: UUID | None = None
         """The cluster uid found in records that have not been replayed yet, or None if none was
         found."""
-        self._searched = LOG_START
+        self._searched_offset = LOG_START
         """The offset up to which the log has been searched for the cluster uid."""
         self._time_slices = TimeSlices()
 
@@ -60,14 +60,14 @@ class OwnIdentity:
         """
         while not self.current.cluster_uid:
             log = self._quorum.stored_log
-            start = max(self._searched, self._metadata.image.provenance.offset)
+            start = max(self._searched_offset, self._metadata.image.provenance.offset)
             if log is None or start < log.start_offset:
                 return False
             if start >= log.end_offset:
                 break
             with suppress(KlammError):  # The quorum reports a damaged log, and repairs it.
                 self._search(self._quorum.read_stored(start, READ_BYTES))
-            if self._searched <= start:
+            if self._searched_offset <= start:
                 return False
             await self._time_slices.wait()
         return True
@@ -78,7 +78,7 @@ class OwnIdentity:
                 for record in map(decode, read_records(batch, limit=len(batch))):
                     if isinstance(record, ClusterUidRecord):
                         self._stored_uid = record.cluster_uid
-            self._searched = Offset(header.next_offset)
+            self._searched_offset = Offset(header.next_offset)
             if self._stored_uid is not None:
                 return
 
@@ -96,13 +96,13 @@ class OwnIdentity:
             await self._metadata.wait_applied(self._quorum.log_start_offset, SNAPSHOT_WAIT_MS)
             if not await self.load():
                 raise UnreachableError(f"controller {self._quorum.node_id} is loading its metadata")
-        named = Identity.from_header(str(header))
-        if not self.current.matches(named):
+        expected = Identity.from_header(str(header))
+        if not self.current.matches(expected):
             raise IdentityMismatchError(self.current)
         # Do not let the call wait for the first records, because they could belong to a new
         # cluster.
         is_empty = not self.current.cluster_uid
-        if named.cluster_uid and is_empty and not method.endswith(_WITHOUT_METADATA):
+        if expected.cluster_uid and is_empty and not method.endswith(_WITHOUT_METADATA):
             raise UnreachableError(f"controller {self._quorum.node_id} has no metadata yet")
 
 

@@ -22,10 +22,10 @@ from klamm.storage.record_batch import iter_batches, read_records, verify_checks
 from klamm.storage.records import CorruptBatchError
 from klamm.storage.snapshot import CorruptSnapshotError, SnapshotFiles
 
-PIECE_BYTES = 256 * 1024
+READ_BYTES = 256 * 1024
 """How much of the log or a snapshot is read and replayed at a time."""
 
-KEPT_IMAGES_MAX = 32
+CACHED_IMAGES_MAX = 32
 KEEP_S = 30.0
 """How long an image is cached after its last use. It shares unchanged data with the current
 image."""
@@ -34,24 +34,24 @@ image."""
 class PastImages:
     def __init__(self, quorum: Quorum) -> None:
         self._quorum = quorum
-        self._replaying = asyncio.Lock()
+        self._replay_lock = asyncio.Lock()
         self._last: tuple[Offset, MetadataImage] = Offset(0), EMPTY
         """The most recently rebuilt image, with its offset. A rebuilt image shares no memory with
         other images, so only one is kept."""
-        self._kept: dict[Offset, tuple[MetadataImage, asyncio.TimerHandle]] = {}
+        self._cache: dict[Offset, tuple[MetadataImage, asyncio.TimerHandle]] = {}
         """Cached images with their expiry timers, least recently used first."""
 
     def keep(self, offset: Offset, image: MetadataImage) -> None:
-        """Cache the image at `offset` for KEEP_S. At most KEPT_IMAGES_MAX images are cached."""
-        if offset in self._kept:
+        """Cache the image at `offset` for KEEP_S. At most CACHED_IMAGES_MAX images are cached."""
+        if offset in self._cache:
             self._drop(offset)
-        elif len(self._kept) >= KEPT_IMAGES_MAX:
-            self._drop(next(iter(self._kept)))
+        elif len(self._cache) >= CACHED_IMAGES_MAX:
+            self._drop(next(iter(self._cache)))
         timer = asyncio.get_running_loop().call_later(KEEP_S, self._drop, offset)
-        self._kept[offset] = (image, timer)
+        self._cache[offset] = (image, timer)
 
     def _drop(self, offset: Offset) -> None:
-        _, timer = self._kept.pop(offset)
+        _, timer = self._cache.pop(offset)
         timer.cancel()
 
     async def at(self, offset: Offset) -> MetadataImage:
@@ -62,11 +62,11 @@ class PastImages:
             UnreachableError: The snapshot is damaged, or was deleted meanwhile. Another controller
                 may respond.
         """
-        if offset in self._kept:
-            return self._kept[offset][0]
+        if offset in self._cache:
+            return self._cache[offset][0]
         if offset < self._quorum.log_start_offset:
             raise CompactedError(self._quorum.log_start_offset)
-        async with self._replaying:
+        async with self._replay_lock:
             if self._last[0] != offset:
                 self._last = offset, await self._replay(offset)
             return self._last[1]
@@ -81,14 +81,14 @@ class PastImages:
         ]
         if earlier:
             await self._load_snapshot(loader, earlier[-1])
-        replayed = Offset(-1)
-        while replayed < loader.end.offset < offset:
-            replayed = loader.end.offset
-            batches = self._quorum.read_committed(replayed, PIECE_BYTES)
+        previous_end = Offset(-1)
+        while previous_end < loader.end.offset < offset:
+            previous_end = loader.end.offset
+            batches = self._quorum.read_committed(previous_end, READ_BYTES)
             await asyncio.to_thread(loader.load, batches, offset)
         if loader.end.offset == offset:
             return loader.image
-        batches = self._quorum.read_committed(loader.end.offset, PIECE_BYTES)
+        batches = self._quorum.read_committed(loader.end.offset, READ_BYTES)
         return await asyncio.to_thread(_replay_decisions, loader.image, batches, offset)
 
     async def _load_snapshot(self, loader: MetadataLoader, snapshot_id: OffsetAndEpoch) -> None:
@@ -99,7 +99,7 @@ class PastImages:
         try:
             while position < end:
                 position = end
-                end = await asyncio.to_thread(_read_piece, files, reader, snapshot_id, position)
+                end = await asyncio.to_thread(_read_batches, files, reader, snapshot_id, position)
             await loader.adopt(reader)
         except (OSError, CorruptSnapshotError) as error:
             raise UnreachableError(f"controller {self._quorum.node_id}: {error}") from error
@@ -129,11 +129,11 @@ def _replay_decisions(image: MetadataImage, batches: bytes, offset: Offset) -> M
     return delta.apply(OffsetAndEpoch(Epoch(header.leader_epoch), Offset(end)))
 
 
-def _read_piece(
+def _read_batches(
     files: SnapshotFiles, reader: SnapshotReader, snapshot_id: OffsetAndEpoch, position: int
 ) -> int:
     """Pass a snapshot's next batches to `reader`, and return the byte position after them."""
-    for header, batch in iter_batches(files.read(snapshot_id, position, PIECE_BYTES)):
+    for header, batch in iter_batches(files.read(snapshot_id, position, READ_BYTES)):
         reader.add_batch(batch)
         position += header.size_bytes
     return position

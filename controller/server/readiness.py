@@ -85,7 +85,7 @@ class Readiness:
         return self._quorum.leader != NO_NODE and 0 < self._quorum.high_watermark <= applied
 
     async def _update(self) -> None:
-        leads = self._quorum.leader == self._quorum.node_id
+        is_leader = self._quorum.leader == self._quorum.node_id
         if self._is_caught_up():
             self._caught_up = True
             self._log_missing_vote()
@@ -93,8 +93,8 @@ class Readiness:
             (NODE, not self.not_ready()),
             (QUORUM, True),
             (METADATA, self._caught_up),
-            (ADMIN, leads and self._caught_up),
-            (CONTROLLER, leads and self._caught_up),
+            (ADMIN, is_leader and self._caught_up),
+            (CONTROLLER, is_leader and self._caught_up),
         ):
             if self._reported.get(service) != serving:
                 self._reported[service] = serving

@@ -80,7 +80,7 @@ class StartupAcls:
         except TimeoutError:
             raise self._not_loaded() from None
 
-    async def of_own_log(self) -> Authorizer:
+    async def own_log_authorizer(self) -> Authorizer:
         """Return an authorizer for the ACLs in this controller's whole log, committed or not.
 
         Raises:

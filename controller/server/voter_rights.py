@@ -44,14 +44,14 @@ class VoterRights:
             ApiError: POLICY_VIOLATION if some voters would lose CLUSTER_ACTION, and the connected
                 voters that keep it would not form a majority.
         """
-        users = self._users()
-        if len(users) == 1:
+        requesters = self._requesters()
+        if len(requesters) == 1:
             return  # A single voter calls nobody.
-        kept = self._allowed(users, after)
-        lost = sorted(self._allowed(users, before) - kept)
-        if lost and len(kept) <= len(users) // 2:
+        kept = self._allowed(requesters, after)
+        lost = sorted(self._allowed(requesters, before) - kept)
+        if lost and len(kept) <= len(requesters) // 2:
             principals = sorted(
-                {requester.principal for voter in lost for requester in users[voter]}
+                {requester.principal for voter in lost for requester in requesters[voter]}
             )
             raise ApiError(
                 ErrorCode.POLICY_VIOLATION,
@@ -60,30 +60,31 @@ class VoterRights:
                 f"{'; '.join(principals)} first, in one request, or add them to super.users",
             )
 
-    def _users(self) -> dict[NodeId, set[Requester]]:
+    def _requesters(self) -> dict[NodeId, set[Requester]]:
         """Return each voter's principals and hosts. The set is empty for a disconnected voter."""
         voters = self._quorum.voters
-        users = {node_id: set[Requester]() for node_id in voters.ids}
+        requesters = {node_id: set[Requester]() for node_id in voters.ids}
         for node_id, requester in self._streams.values():
-            if node_id in users:
-                users[node_id].add(requester)
+            if node_id in requesters:
+                requesters[node_id].add(requester)
         if (me := voters.find(self._quorum.node_id)) is not None:
             # We do not know which source address our peers see. Try their hosts as well as our own,
             # since we may share a machine.
             hosts = {requester.host for _, requester in self._streams.values()}
             hosts.add("" if me.endpoint is None else normalize_address(me.endpoint.host))
             principal = self._own_principal()
-            users[me.node_id] = {Requester(principal, host) for host in hosts}
-        return users
+            requesters[me.node_id] = {Requester(principal, host) for host in hosts}
+        return requesters
 
-    def _allowed(self, users: dict[NodeId, set[Requester]], acls: Acls) -> set[NodeId]:
+    def _allowed(self, requesters: dict[NodeId, set[Requester]], acls: Acls) -> set[NodeId]:
         cluster = AclResourceType.CLUSTER
-        of_cluster = Map({entry: None for entry in acls if entry.resource_type is cluster})
-        allows = Authorizer(self._config, lambda: of_cluster).allows
+        cluster_acls = Map({entry: None for entry in acls if entry.resource_type is cluster})
+        allows = Authorizer(self._config, lambda: cluster_acls).allows
         return {
             voter
-            for voter, of_voter in users.items()
+            for voter, voter_requesters in requesters.items()
             if any(
-                allows(requester, AclOperation.CLUSTER_ACTION, cluster) for requester in of_voter
+                allows(requester, AclOperation.CLUSTER_ACTION, cluster)
+                for requester in voter_requesters
             )
         }

@@ -91,7 +91,7 @@ def _send_more() -> None:
 
     for name in ("unary_unary", "unary_stream", "stream_stream"):
         _replace(Channel, name, call)
-    _replace(interceptor, "_check", served)
+    _replace(interceptor, "_with_check", served)
 
 
 def be_earlier() -> None:

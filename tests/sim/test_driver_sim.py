@@ -13,11 +13,11 @@ from tests.sim.driver.clients import Clients
 from tests.sim.driver.failovers import FAILOVERS
 from tests.sim.driver.fault_schedule import PROFILES, WIPED
 from tests.sim.driver.lasting import LASTING
+from tests.sim.driver.liveness_checks import LIVENESS_CHECKS
 from tests.sim.driver.lost_leaders import LOST_LEADERS
 from tests.sim.driver.mutants import MUTANTS, SLOW
 from tests.sim.driver.registers import REGISTERS
 from tests.sim.driver.replay import _parser
-from tests.sim.driver.roll_calls import ROLL_CALLS
 from tests.sim.driver.scenario import Run, fail, run_seed, shrink
 from tests.sim.driver.shared_reads import SHARED_READS
 from tests.sim.driver.states import STATES
@@ -114,7 +114,7 @@ def test_a_leader_is_replaced_early_only_if_it_has_no_pings_and_is_silent() -> N
 
 @pytest.mark.parametrize("seed", [0, 3])
 def test_a_voter_is_removed_only_if_a_majority_of_the_new_set_is_left(seed: int) -> None:
-    run_seed(seed, ROLL_CALLS)
+    run_seed(seed, LIVENESS_CHECKS)
 
 
 def test_shared_reads_are_linearizable_and_do_not_wait_for_a_frozen_leader() -> None:

@@ -116,9 +116,9 @@ class BoundsFile:
         self._path = metadata_log_dir / QUORUM_BOUNDS
         self._lock = asyncio.Lock()
         self._write_in_thread = partial(wrap(self._write_file), executor=FSYNC_THREADS)
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
         """Serializes writes. At shutdown, a cancelled call's thread may still be writing."""
-        self._reached = (bounds.end_offset, bounds.epoch)
+        self._latest_position = (bounds.end_offset, bounds.epoch)
 
     def write_now(self, bounds: Bounds) -> None:
         """Write the file durably. All other calls must have finished or been cancelled.
@@ -128,11 +128,11 @@ class BoundsFile:
         """
         self._write_file(bounds)
         self.bounds = bounds
-        self._reached = (bounds.end_offset, bounds.epoch)
+        self._latest_position = (bounds.end_offset, bounds.epoch)
 
     def on_reached(self, end_offset: Offset, epoch: Epoch) -> None:
         """Note the durable log end offset and saved epoch, for `keep_updated` to write."""
-        self._reached = (end_offset, epoch)
+        self._latest_position = (end_offset, epoch)
 
     async def keep_updated(self) -> None:
         """Update the file regularly, until cancelled.
@@ -143,7 +143,7 @@ class BoundsFile:
         while True:
             await asyncio.sleep(BOUNDS_EVERY_MS / 1_000)
             async with self._lock:
-                end_offset, epoch = self._reached
+                end_offset, epoch = self._latest_position
                 bounds = replace(self.bounds, end_offset=end_offset, epoch=epoch)
                 if epoch > bounds.epoch_ceiling - EPOCH_STRIDE // 2:
                     bounds = bounds.with_ceiling_above(epoch)
@@ -175,7 +175,7 @@ class BoundsFile:
             OSError: The disk failed.
         """
         async with self._lock:
-            self._reached = (min(self._reached[0], to), self._reached[1])
+            self._latest_position = (min(self._latest_position[0], to), self._latest_position[1])
             if self.bounds.end_offset > to:
                 await self._write(replace(self.bounds, end_offset=to))
 
@@ -186,7 +186,9 @@ class BoundsFile:
             OSError: The disk failed.
         """
         async with self._lock:
-            await self._write(replace(self.bounds, recovery_reason="", end_offset=self._reached[0]))
+            await self._write(
+                replace(self.bounds, recovery_reason="", end_offset=self._latest_position[0])
+            )
 
     async def _write(self, bounds: Bounds) -> None:
         if bounds != self.bounds:
@@ -194,7 +196,7 @@ class BoundsFile:
             self.bounds = bounds
 
     def _write_file(self, bounds: Bounds) -> None:
-        with self._writing:
+        with self._write_lock:
             write_atomically(self._files, self._path, bounds.encode())
 
 

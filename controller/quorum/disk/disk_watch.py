@@ -16,7 +16,7 @@ class DiskWatch:
     def __init__(self, store: Store, logger: StepLogger) -> None:
         self._store = store
         self._logger = logger
-        self._broken: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
+        self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
 
     async def run(self, has_peers: Callable[[], bool]) -> None:
         """Run the background checks until cancelled.
@@ -29,17 +29,17 @@ class DiskWatch:
         """
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._store.keep_bounds())
+                tasks.create_task(self._store.keep_bounds_updated())
                 tasks.create_task(self._scrub(has_peers))
                 tasks.create_task(self._store.scrub_snapshots(self._logger.log_damaged_snapshot))
-                tasks.create_task(self._until_broken())
+                tasks.create_task(self._raise_on_failure())
         except BaseExceptionGroup as group:
             raise group.exceptions[0] from None
 
     def fail(self, error: BaseException) -> None:
         """Stop the node by making `run` raise this error."""
-        if not self._broken.done():
-            self._broken.set_result(error)
+        if not self._failure.done():
+            self._failure.set_result(error)
 
     def read(self, start: Offset, max_bytes: int, up_to: Offset) -> bytes:
         """Read whole batches of the log.
@@ -47,7 +47,7 @@ class DiskWatch:
         Raises:
             StorageError: The batches are damaged or unreadable. This also stops the node.
         """
-        with self._ending():
+        with self._failing_on_storage_error():
             return self._store.read(start, max_bytes, up_to)
 
     def ends_batch(self, offset: Offset) -> bool:
@@ -56,7 +56,7 @@ class DiskWatch:
         Raises:
             StorageError: The log is damaged or unreadable. This also stops the node.
         """
-        with self._ending():
+        with self._failing_on_storage_error():
             return self._store.ends_batch(offset)
 
     async def _scrub(self, has_peers: Callable[[], bool]) -> None:
@@ -73,12 +73,12 @@ class DiskWatch:
             self._logger.log_damaged_log(error)
 
     @contextmanager
-    def _ending(self) -> Iterator[None]:
+    def _failing_on_storage_error(self) -> Iterator[None]:
         try:
             yield
         except StorageError as error:
             self.fail(error)
             raise
 
-    async def _until_broken(self) -> None:
-        raise await self._broken
+    async def _raise_on_failure(self) -> None:
+        raise await self._failure

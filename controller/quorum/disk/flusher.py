@@ -30,14 +30,14 @@ class Flusher:
     def __init__(
         self,
         store: Store,
-        done: Callable[[LogFlushed], None],
-        failed: Callable[[BaseException], None],
+        on_flushed: Callable[[LogFlushed], None],
+        on_failed: Callable[[BaseException], None],
     ) -> None:
         self.truncations = 0
         """Number of truncations carried out, to be compared with `RaftState.truncations`."""
         self._store = store
-        self._done = done
-        self._failed = failed
+        self._report_flushed = on_flushed
+        self._report_failure = on_failed
         self._unflushed = False
         self._flushing = False
         self._idle: asyncio.Future[None] | None = None
@@ -77,7 +77,7 @@ class Flusher:
 
     def _fail(self, error: BaseException) -> None:
         self.stop()
-        self._failed(error)
+        self._report_failure(error)
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
@@ -112,4 +112,4 @@ class Flusher:
         metrics.RAFT_FSYNC.observe(time.perf_counter() - began_s)
         if self._unflushed:
             self._start_next_flush()
-        self._done(LogFlushed(end, truncations))
+        self._report_flushed(LogFlushed(end, truncations))

@@ -45,7 +45,7 @@ def no_peers(known: VoterSet | None) -> bool:
     return False
 
 
-def peers_of(me: NodeId, *, configured: bool) -> HasPeers:
+def has_peers_check(me: NodeId, *, configured: bool) -> HasPeers:
     """Build a `HasPeers` that uses the voter set on disk, or else the configuration.
 
     Args:
@@ -65,11 +65,11 @@ def always_voter(known: VoterSet | None) -> bool:
     return True
 
 
-def voter_if_named(me: ReplicaKey, configured: VoterSet) -> IsVoter:
+def is_voter_check(me: ReplicaKey, configured: VoterSet) -> IsVoter:
     """Build an `IsVoter` that uses the voter set on disk, or else the configured voters."""
 
     def is_voter(known: VoterSet | None) -> bool:
-        return (configured if known is None else known).admits(me)
+        return (configured if known is None else known).has_voter(me)
 
     return is_voter
 
@@ -93,10 +93,10 @@ def latest_voters(files: Files, directory: Path) -> VoterSet | None:
 def _in_snapshots(files: Files, directory: Path) -> tuple[Offset, VoterSet | None]:
     """End offset and voters of the latest intact snapshot."""
     snapshots = SnapshotFiles(files, directory)
-    for position in reversed(snapshots.list()):
+    for snapshot_id in reversed(snapshots.list()):
         try:
-            snapshots.verify(position)
-            return position.offset, voters_of(partial(snapshots.read, position))
+            snapshots.verify(snapshot_id)
+            return snapshot_id.offset, voters_of(partial(snapshots.read, snapshot_id))
         except (CorruptSnapshotError, CorruptBatchError, ValueError):
             continue
     return LOG_START, None

@@ -61,8 +61,8 @@ class RecentBatches:
         found: list[bytes] = []
         at = start
         size_bytes = 0
-        while (kept := self._batches.get(at)) is not None:
-            end, batch = kept
+        while (cached := self._batches.get(at)) is not None:
+            end, batch = cached
             size_bytes += len(batch)
             if end > up_to or (found and size_bytes > max_bytes):
                 break

@@ -11,7 +11,7 @@ from klamm.storage.files import Files
 from klamm.storage.snapshot import SnapshotFiles
 
 RESERVE_BYTES_MAX = 1024 * 1024
-RESERVE_SHARE = 16
+RESERVE_DIVISOR = 16
 """Limits the reserve on small disks: it is at most the disk's size divided by this number."""
 
 CHECK_BYTES = 64 * 1024
@@ -62,14 +62,18 @@ class ReservedSpace:
 
     def _free_bytes(self) -> int:
         free, total = self._files.disk_space(self._directory)
-        return free - min(RESERVE_BYTES_MAX, total // RESERVE_SHARE) - self._next_snapshot()
+        return (
+            free
+            - min(RESERVE_BYTES_MAX, total // RESERVE_DIVISOR)
+            - self._estimate_snapshot_bytes()
+        )
 
-    def _next_snapshot(self) -> int:
+    def _estimate_snapshot_bytes(self) -> int:
         """Estimate the size of the next snapshot as 25% more than the latest snapshot."""
         try:
             latest = self._snapshots.list()[-1:]
             self._snapshot_bytes = sum(
-                self._snapshots.size(position) * 5 // 4 for position in latest
+                self._snapshots.size(snapshot_id) * 5 // 4 for snapshot_id in latest
             )
         except OSError as error:
             if error.errno not in NO_DESCRIPTOR:

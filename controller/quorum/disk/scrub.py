@@ -33,23 +33,23 @@ class SnapshotScrub:
             self._damaged.intersection_update(self._snapshots.list())
         return frozenset(self._damaged)
 
-    async def run(self, found: Callable[[CorruptSnapshotError], None]) -> None:
+    async def run(self, on_damaged: Callable[[CorruptSnapshotError], None]) -> None:
         """Verify snapshots until cancelled.
 
         Args:
-            found: Called once for each damaged snapshot.
+            on_damaged: Called once for each damaged snapshot.
 
         Raises:
             OSError: A snapshot cannot be read.
         """
         while True:
             await _pause()
-            for position in self._snapshots.list():
-                if position not in self._damaged:
-                    await self._verify(position, found)
+            for snapshot_id in self._snapshots.list():
+                if snapshot_id not in self._damaged:
+                    await self._verify(snapshot_id, on_damaged)
 
     async def _verify(
-        self, snapshot_id: OffsetAndEpoch, found: Callable[[CorruptSnapshotError], None]
+        self, snapshot_id: OffsetAndEpoch, on_damaged: Callable[[CorruptSnapshotError], None]
     ) -> None:
         positions = self._snapshots.verify_in_steps(snapshot_id)
         try:
@@ -58,7 +58,7 @@ class SnapshotScrub:
         except CorruptSnapshotError as error:
             if snapshot_id in self._snapshots.list():  # Ignore a snapshot that was deleted.
                 self._damaged.add(snapshot_id)
-                found(error)
+                on_damaged(error)
         except OSError:
             if snapshot_id in self._snapshots.list():
                 raise
@@ -66,11 +66,11 @@ class SnapshotScrub:
 
 def _read_some(positions: Iterator[int]) -> bool:
     """Verify the next SCRUB_BYTES of a snapshot. Return False once it has all been read."""
-    begun = None
+    start = None
     for position in positions:
-        if begun is None:
-            begun = position
-        elif position - begun >= SCRUB_BYTES:
+        if start is None:
+            start = position
+        elif position - start >= SCRUB_BYTES:
             return True
     return False
 

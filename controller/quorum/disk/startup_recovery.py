@@ -26,7 +26,7 @@ from functools import cached_property
 from pathlib import Path
 
 from controller.quorum.disk.bounds import QUORUM_BOUNDS, Bounds, BoundsFile, read_bounds
-from controller.quorum.disk.installs import Reconciled, reconcile
+from controller.quorum.disk.installs import ReconciledLog, reconcile
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, always_voter, latest_voters
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state, parse_state
 from controller.raft.state import SavedState
@@ -62,7 +62,7 @@ class RecoveredDisk:
     saved: SavedState
     bounds: BoundsFile
     snapshots: SnapshotFiles
-    found: Reconciled
+    reconciled: ReconciledLog
     """The log and snapshots that remain after `reconcile`."""
     notices: tuple[str, ...]
     """Messages about what was lost, truncated or replaced."""
@@ -138,10 +138,10 @@ def open_disk(
     Raises:
         StartError: Data was lost that no other voter can supply, or the disk failed.
     """
-    opening = _StartupRecovery(
+    recovery = _StartupRecovery(
         files, metadata_log_dir, config, has_peers=has_peers, is_voter=is_voter
     )
-    return opening.run()
+    return recovery.run()
 
 
 class _StartupRecovery:
@@ -164,17 +164,17 @@ class _StartupRecovery:
         self._is_voter = is_voter
         self._notices: list[str] = []
         self._damaged = False
-        self._known: Bounds | None = None
+        self._stored_bounds: Bounds | None = None
         self._file: BoundsFile
         self._snapshots = SnapshotFiles(files, self._directory)
-        self._found: Reconciled
+        self._reconciled: ReconciledLog
 
     def run(self) -> RecoveredDisk:
         try:
             self._files.make_directory(self._directory)
             self._file = BoundsFile(self._files, self._root, self._read_bounds())
             log = self._open_log()
-            saved = self._read_vote(self._found.log)
+            saved = self._read_vote(self._reconciled.log)
             self._make_durable(log, saved)
         except (OSError, StorageError) as error:
             raise StartError(
@@ -185,22 +185,22 @@ class _StartupRecovery:
             saved=saved,
             bounds=self._file,
             snapshots=self._snapshots,
-            found=self._found,
+            reconciled=self._reconciled,
             notices=tuple(self._notices),
             damaged=self._damaged,
         )
 
     def _read_bounds(self) -> Bounds:
         try:
-            self._known = read_bounds(self._files, self._root)
+            self._stored_bounds = read_bounds(self._files, self._root)
         except LaterVersionError as error:
-            raise _of_a_later_version(self._root / QUORUM_BOUNDS, error) from error
+            raise _later_version_error(self._root / QUORUM_BOUNDS, error) from error
         except (CorruptCheckpointError, ValueError) as error:
             damage = f"{self._root / QUORUM_BOUNDS} is damaged: {error}"
             self._notices.append(damage)
             # Assume the worst: the damaged file may have said that the log is incomplete.
             return Bounds(recovery_reason=damage if self._has_peers else "")
-        return self._known or Bounds()
+        return self._stored_bounds or Bounds()
 
     @cached_property
     def _has_peers(self) -> bool:
@@ -208,24 +208,25 @@ class _StartupRecovery:
         return self._has_peers_in(latest_voters(self._files, self._directory))
 
     def _open_log(self) -> Log:
-        known = None if self._known is None else self._known.end_offset
+        durable_end = None if self._stored_bounds is None else self._stored_bounds.end_offset
         try:
-            log = Log.open(self._files, self._directory, self._config, known_durable=known)
+            log = Log.open(self._files, self._directory, self._config, known_durable=durable_end)
         except CorruptLogError as error:
             log = self._open_damaged(error)
-            self._found = reconcile(self._snapshots, log, self._mark_damaged)
-            self._notices += self._found.notices
+            self._reconciled = reconcile(self._snapshots, log, self._mark_damaged)
+            self._notices += self._reconciled.notices
             return log
         self._notices += (
             f"truncated a torn write at the end of the metadata log: {cut}" for cut in _cuts(log)
         )
         # Reconcile first, because records that a snapshot covers are not lost even if the log lacks
         # them.
-        self._found = reconcile(self._snapshots, log, self._mark_damaged)
-        self._notices += self._found.notices
-        if known is not None and log.end_offset < known:
+        self._reconciled = reconcile(self._snapshots, log, self._mark_damaged)
+        self._notices += self._reconciled.notices
+        if durable_end is not None and log.end_offset < durable_end:
             self._mark_damaged(
-                f"the metadata log ends at offset {log.end_offset}, but was durable up to {known}"
+                f"the metadata log ends at offset {log.end_offset}, but was durable up to "
+                f"{durable_end}"
             )
         return log
 
@@ -259,15 +260,17 @@ class _StartupRecovery:
             f"{what}; this voter will not vote until it has fetched the records again"
         )
         if first:
-            known = self._file.bounds
-            self._file.write_now(replace(known, recovery_reason=known.recovery_reason or what))
+            bounds = self._file.bounds
+            self._file.write_now(replace(bounds, recovery_reason=bounds.recovery_reason or what))
 
     def _read_vote(self, chain: EpochChain) -> SavedState:
         path = self._directory / QUORUM_STATE
         bounds = self._file.bounds
         try:
             data = read_whole(self._files, path)
-            never_voted = self._known is None or self._known.epoch_ceiling == NO_VOTE_YET
+            never_voted = (
+                self._stored_bounds is None or self._stored_bounds.epoch_ceiling == NO_VOTE_YET
+            )
             if data is None and never_voted and chain.end_offset == LOG_START:
                 return SavedState()
             if data is None:
@@ -279,7 +282,7 @@ class _StartupRecovery:
                     f"{max(chain.last_epoch, bounds.epoch)} has already started"
                 )
         except LaterVersionError as error:
-            raise _of_a_later_version(path, error) from error
+            raise _later_version_error(path, error) from error
         except (CorruptCheckpointError, ValueError) as error:
             return self._replace_vote(f"{path} cannot be used: {error}", chain)
         return saved
@@ -291,7 +294,7 @@ class _StartupRecovery:
                 f"{what}. This controller is not a voter and does not need its old data: empty "
                 f"{self._root}, and it will fetch everything again."
             )
-        if self._known is None or chain.last_epoch > ceiling:
+        if self._stored_bounds is None or chain.last_epoch > ceiling:
             raise StartError(
                 f"{what}. This voter may have forgotten a vote, and there is no "
                 f"{self._root / QUORUM_BOUNDS} to show which epochs are safe. Restore the file, "
@@ -318,7 +321,7 @@ class _StartupRecovery:
         self._file.write_now(bounds)
 
 
-def _of_a_later_version(path: Path, error: LaterVersionError) -> StartError:
+def _later_version_error(path: Path, error: LaterVersionError) -> StartError:
     return StartError(
         f"{path} was written by a newer version: {error}. Run the version that wrote it."
     )

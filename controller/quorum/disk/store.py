@@ -33,7 +33,7 @@ from controller.quorum.disk.startup_recovery import (
     open_disk,
     refuse_incomplete_restore,
 )
-from controller.quorum.driver_interfaces import Flushed
+from controller.quorum.driver_interfaces import OnFlushed
 from controller.raft.effects import (
     AppendChunk,
     AppendControl,
@@ -41,7 +41,7 @@ from controller.raft.effects import (
     AppendVoters,
     SaveQuorumState,
 )
-from controller.raft.state import HeldSnapshot, SavedState
+from controller.raft.state import LocalSnapshot, SavedState
 from controller.raft.voters import VoterHistory, VoterSet
 from klamm.common.clock import Clock
 from klamm.common.errors import StartError, StorageError, StorageFailedError
@@ -65,7 +65,7 @@ class LoadedState:
     saved: SavedState
     log: EpochChain
     voters: VoterHistory
-    snapshots: tuple[HeldSnapshot, ...]
+    snapshots: tuple[LocalSnapshot, ...]
     recovery_reason: str | None
     """Why this voter must recover its log before voting, or None if the log is complete."""
 
@@ -74,17 +74,17 @@ class LogStore:
     """The file-based `driver_interfaces.Store`. Create it with `open`, and use it on one event
     loop."""
 
-    def __init__(self, files: Files, opened: RecoveredDisk, clock: Clock) -> None:
+    def __init__(self, files: Files, recovered: RecoveredDisk, clock: Clock) -> None:
         self._files = files
-        self._opened = opened
-        self._log = opened.log
-        self.snapshots = opened.snapshots
-        self._installs = SnapshotInstaller(opened.snapshots)
-        self.snapshot_scrub = SnapshotScrub(opened.snapshots)
-        self._reserved_space = ReservedSpace(files, opened.log.directory, opened.snapshots)
-        self._bounds = opened.bounds
-        self._epoch = opened.saved.epoch
-        self._path = opened.log.directory / QUORUM_STATE
+        self._recovered = recovered
+        self._log = recovered.log
+        self.snapshots = recovered.snapshots
+        self._installs = SnapshotInstaller(recovered.snapshots)
+        self.snapshot_scrub = SnapshotScrub(recovered.snapshots)
+        self._reserved_space = ReservedSpace(files, recovered.log.directory, recovered.snapshots)
+        self._bounds = recovered.bounds
+        self._epoch = recovered.saved.epoch
+        self._path = recovered.log.directory / QUORUM_STATE
         self._clock = clock
         self._replace = partial(wrap(_replace), executor=FSYNC_THREADS)
         self._tail = RecentBatches()
@@ -106,18 +106,20 @@ class LogStore:
     ) -> "LogStore":
         """Open the store, running startup recovery on the disk (see `open_disk`)."""
         refuse_incomplete_restore(files, metadata_log_dir)
-        opened = open_disk(files, metadata_log_dir, config, has_peers=has_peers, is_voter=is_voter)
-        return cls(files, opened, clock)
+        recovered = open_disk(
+            files, metadata_log_dir, config, has_peers=has_peers, is_voter=is_voter
+        )
+        return cls(files, recovered, clock)
 
     @property
     def notices(self) -> tuple[str, ...]:
         """Messages about what was lost, truncated or replaced on this disk."""
-        return self._opened.notices
+        return self._recovered.notices
 
     @property
     def damaged(self) -> bool:
         """Whether the log was damaged, or had lost records."""
-        return self._opened.damaged
+        return self._recovered.damaged
 
     def load(self) -> LoadedState:
         """The recovered vote, log and voters.
@@ -126,11 +128,11 @@ class LogStore:
             StartError: A Voters record is invalid.
         """
         return LoadedState(
-            saved=self._opened.saved,
-            log=self._opened.found.log,
+            saved=self._recovered.saved,
+            log=self._recovered.reconciled.log,
             voters=self._voters(),
-            snapshots=self._opened.found.held,
-            recovery_reason=self._opened.recovery_reason,
+            snapshots=self._recovered.reconciled.snapshots,
+            recovery_reason=self._recovered.recovery_reason,
         )
 
     def append_records(self, effect: AppendRecords) -> None:
@@ -157,7 +159,7 @@ class LogStore:
 
     async def truncate(self, to: Offset) -> None:
         """Remove all records from offset `to` onwards. Durable on return."""
-        await self._writing(self._bounds.lower_end(to), Operation.WRITE)
+        await self._await_write(self._bounds.lower_end(to), Operation.WRITE)
         end = self._log.truncate_to(to)
         assert end == to, f"cannot truncate to {to}, within the batch that begins at {end}"
         self._tail.clear()
@@ -165,8 +167,8 @@ class LogStore:
 
     def read(self, start: Offset, max_bytes: int, up_to: Offset) -> bytes:
         """Read whole batches between `start` and `up_to`. The first one may exceed `max_bytes`."""
-        kept = self._tail.read(start, max_bytes, up_to)
-        return kept or self._log.read_verified(start, max_bytes, up_to)
+        cached = self._tail.read(start, max_bytes, up_to)
+        return cached or self._log.read_verified(start, max_bytes, up_to)
 
     async def scrub(self) -> None:
         """Slowly reread the whole log in a loop, until cancelled.
@@ -187,14 +189,14 @@ class LogStore:
             for header, _ in iter_batches(self._log.read_verified(at, SCRUB_BYTES, end)):
                 at = header.next_offset
 
-    async def scrub_snapshots(self, found: Callable[[CorruptSnapshotError], None]) -> None:
-        """Verify the snapshots in a loop, and call `found` once for each damaged snapshot.
+    async def scrub_snapshots(self, on_damaged: Callable[[CorruptSnapshotError], None]) -> None:
+        """Verify the snapshots in a loop, and call `on_damaged` once for each damaged snapshot.
 
         Raises:
             StorageError: A snapshot cannot be read.
         """
         try:
-            await self.snapshot_scrub.run(found)
+            await self.snapshot_scrub.run(on_damaged)
         except OSError as error:
             raise StorageFailedError(f"cannot read {self._log.directory}: {error}") from error
 
@@ -209,7 +211,7 @@ class LogStore:
         Raises:
             StorageError: The free space could not be determined.
         """
-        with _disk("check", "the free space"):
+        with _storage_errors("check", "the free space"):
             return self._reserved_space.is_full()
 
     def ends_batch(self, offset: Offset) -> bool:
@@ -222,12 +224,12 @@ class LogStore:
     def append_chunk(self, effect: AppendChunk) -> bool:
         """Write a downloaded snapshot chunk, without fsync. Returns False if the disk is full."""
         assert isinstance(effect.data, bytes)
-        with _disk("write", effect.snapshot_id):
+        with _storage_errors("write", effect.snapshot_id):
             return self._installs.append(effect.snapshot_id, effect.position, effect.data)
 
     def abandon(self, snapshot_id: OffsetAndEpoch) -> None:
         """Delete a partly downloaded snapshot."""
-        with _disk("remove", snapshot_id):
+        with _storage_errors("remove", snapshot_id):
             self._installs.abandon(snapshot_id)
 
     async def verify(self, snapshot_id: OffsetAndEpoch) -> VoterSet | None:
@@ -241,8 +243,8 @@ class LogStore:
         installation.
         """
         self._is_installing = True
-        await self._writing(self._bounds.lower_end(snapshot_id.offset))
-        with _disk("install", snapshot_id):
+        await self._await_write(self._bounds.lower_end(snapshot_id.offset))
+        with _storage_errors("install", snapshot_id):
             self._installs.finish(snapshot_id)
             self._log.truncate_fully_and_start_at(snapshot_id.offset, snapshot_id.epoch)
             self._delete_before(snapshot_id)
@@ -253,30 +255,30 @@ class LogStore:
 
     def trim(self, to: OffsetAndEpoch) -> None:
         """Trim the log to a snapshot: delete older snapshots, and whole segments below it."""
-        with _disk("trim to", to):
+        with _storage_errors("trim to", to):
             self._delete_before(to)
             self._log.delete_before(to.offset)
 
     def delete(self, snapshot_id: OffsetAndEpoch) -> None:
-        with _disk("remove", snapshot_id):
+        with _storage_errors("remove", snapshot_id):
             self.snapshots.delete(snapshot_id)
 
     def read_chunk(self, snapshot_id: OffsetAndEpoch, position: int, max_bytes: int) -> bytes:
         """Read bytes from a snapshot. The result is empty at end of file or if the file is gone."""
-        with _disk("read", snapshot_id):
+        with _storage_errors("read", snapshot_id):
             return self.snapshots.read(snapshot_id, position, max_bytes)
 
     def _delete_before(self, snapshot_id: OffsetAndEpoch) -> None:
-        for position in self.snapshots.list():
-            if position.offset < snapshot_id.offset:
-                self.snapshots.delete(position)
+        for older in self.snapshots.list():
+            if older.offset < snapshot_id.offset:
+                self.snapshots.delete(older)
 
-    def flush(self, done: Flushed) -> None:
+    def flush(self, done: OnFlushed) -> None:
         """Start an fsync that covers everything appended so far, and call `done` when it ends."""
         flush = asyncio.get_running_loop().run_in_executor(FSYNC_THREADS, self._log.flush)
         flush.add_done_callback(partial(self._on_flushed, done))
 
-    def _on_flushed(self, done: Flushed, flush: asyncio.Future[Offset]) -> None:
+    def _on_flushed(self, done: OnFlushed, flush: asyncio.Future[Offset]) -> None:
         if flush.cancelled():
             return
         error = flush.exception()
@@ -284,13 +286,13 @@ class LogStore:
             self._bounds.on_reached(flush.result(), self._epoch)
         done(flush.result() if error is None else error)
 
-    async def keep_bounds(self) -> None:
+    async def keep_bounds_updated(self) -> None:
         """Update quorum-bounds regularly, until cancelled."""
         await self._bounds.keep_updated()
 
     async def mark_recovered(self) -> None:
         """Record that the log is complete again."""
-        await self._writing(self._bounds.mark_recovered())
+        await self._await_write(self._bounds.mark_recovered())
 
     async def save(self, effect: SaveQuorumState) -> None:
         """Save epoch and vote. Durable on return.
@@ -300,8 +302,10 @@ class LogStore:
             StorageError: The disk failed. It may contain the old or the new vote.
         """
         data = format_state(effect)
-        await self._writing(self._bounds.raise_ceiling(effect.epoch), Operation.WRITE, len(data))
-        await self._writing(
+        await self._await_write(
+            self._bounds.raise_ceiling(effect.epoch), Operation.WRITE, len(data)
+        )
+        await self._await_write(
             self._replace(self._files, self._path, data), Operation.WRITE, len(data)
         )
         self._epoch = effect.epoch
@@ -312,7 +316,7 @@ class LogStore:
         Raises:
             StorageError: The disk failed, so this is not a clean shutdown.
         """
-        with _disk("remove", "downloads"):
+        with _storage_errors("remove", "downloads"):
             self._installs.close()
         self._log.close()
         if self._log.has_failed or self._is_installing:
@@ -330,7 +334,7 @@ class LogStore:
                 f"cannot write the quorum-bounds file for {self._log.directory}: {error}"
             ) from error
 
-    async def _writing(
+    async def _await_write(
         self, what: Awaitable[None], operation: Operation = Operation.OTHER, needed_bytes: int = 0
     ) -> None:
         """Await a write, and convert any OSError to a storage error.
@@ -346,7 +350,7 @@ class LogStore:
             raise classify(error, operation, "write to", directory, needed_bytes) from error
 
     def _append(self, batches: Buffer) -> None:
-        with _disk("check", "the free space"):
+        with _storage_errors("check", "the free space"):
             self._reserved_space.take(len(batches))
         self._log.append(batches)
         self._tail.append(batches)
@@ -362,7 +366,7 @@ class LogStore:
         at = self._log.log_start_offset
         end = self._log.end_offset
         try:
-            for latest in self._opened.found.held[-1:]:
+            for latest in self._recovered.reconciled.snapshots[-1:]:
                 voters = voters_of(partial(self.read_chunk, latest.snapshot_id))
                 found = (voter_entry(latest.snapshot_id, voters),)
                 at = latest.snapshot_id.offset
@@ -388,12 +392,12 @@ def _replace(files: Files, path: Path, data: bytes) -> None:
         StorageError: The directory may contain the old or the new file.
     """
     write_temporary(files, path, data)
-    with _disk("replace", path.name):
+    with _storage_errors("replace", path.name):
         rename_temporary(files, path)
 
 
 @contextmanager
-def _disk(verb: str, what: OffsetAndEpoch | str) -> Iterator[None]:
+def _storage_errors(verb: str, what: OffsetAndEpoch | str) -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -4,7 +4,7 @@ An address comes from one of three sources:
 
     recorded     the voter advertised it, and it is in the log; this one is tried first
     configured   it is in controller.quorum.voters or controller.quorum.bootstrap.servers
-    named        a peer reported it as the leader's address
+    reported     a peer reported it as the leader's address
 
 Any source can be wrong or out of date, so all three are kept.
 """
@@ -18,7 +18,7 @@ from klamm.config.listeners import format_address
 FIRST_BOOTSTRAP = -2
 """The placeholder id of the first bootstrap server. The rest count down from it, as in Kafka."""
 
-NAMED_MAX = 32
+REPORTED_MAX = 32
 """Maximum number of peer-reported addresses to remember. The oldest is dropped first."""
 
 
@@ -33,30 +33,30 @@ class Addresses:
         self._bootstrap = {
             NodeId(FIRST_BOOTSTRAP - index): address for index, address in enumerate(bootstrap)
         }
-        self._named: dict[NodeId, str] = {}
+        self._reported: dict[NodeId, str] = {}
         self._chosen: dict[NodeId, str] = {}
 
     def in_use(self) -> dict[NodeId, str]:
         """The address to connect to, for each controller."""
-        return {**self._bootstrap, **self._named, **self.recorded, **self._chosen}
+        return {**self._bootstrap, **self._reported, **self.recorded, **self._chosen}
 
     def record(self, voters: VoterSet) -> None:
         """Update the voters, and switch to the new address of any voter that moved."""
         before = self.recorded
         self.recorded = _by_id(voters)
         for removed in before.keys() - self.recorded.keys():
-            self._named.pop(removed, None)
+            self._reported.pop(removed, None)
         self._chosen = {
             voter: address
             for voter, address in self._chosen.items()
             if before[voter] == self.recorded.get(voter)
         }
 
-    def name(self, node_id: NodeId, address: str) -> None:
+    def report(self, node_id: NodeId, address: str) -> None:
         """Remember an address reported by a peer. For a voter, it serves only as a fallback."""
-        if node_id not in self._named and len(self._named) >= NAMED_MAX:
-            del self._named[next(iter(self._named))]
-        self._named[node_id] = address
+        if node_id not in self._reported and len(self._reported) >= REPORTED_MAX:
+            del self._reported[next(iter(self._reported))]
+        self._reported[node_id] = address
 
     def choose(self, voter: NodeId, address: str) -> None:
         """Switch a voter to this address until another one is chosen or recorded."""
@@ -67,7 +67,7 @@ class Addresses:
         """Return a voter's distinct addresses, the recorded one first. A non-voter has none."""
         if voter not in self.recorded:
             return []
-        known = (self.recorded[voter], self._configured.get(voter), self._named.get(voter))
+        known = (self.recorded[voter], self._configured.get(voter), self._reported.get(voter))
         return list(dict.fromkeys(filter(None, known)))
 
     def after(self, voter: NodeId, address: str) -> str:

@@ -47,7 +47,7 @@ def describe(
     now_ms = clock.monotonic_ms()
     clock_offset_ms = clock.wall_ms() - now_ms
     progress: dict[NodeId, Progress] = {}
-    learners = membership.learners(state, Moment(now_ms=now_ms, draw=0.0))
+    learners = membership.learners(state, Moment(now_ms=now_ms, random=0.0))
     if isinstance(role, Leader):
         progress = {progress.node_id: progress for progress in role.progress}
     is_heard = partial(is_reachable_from_leader, state, links=links, now_ms=now_ms)
@@ -118,19 +118,19 @@ def _learner(
     is_heard: Callable[[Progress], bool],
 ) -> pb.ReplicaState:
     disk = learner.key.directory_id
-    seen = learner.progress
+    progress = learner.progress
     endpoint = dict(endpoints.find(learner.key.node_id)).get(learner.key)
     return pb.ReplicaState(
         node_id=learner.key.node_id,
         directory_id=b"" if disk is None else disk.bytes,
-        log_end_offset=seen.end_offset,
-        last_fetch_timestamp_ms=seen.fetched_ms + clock_offset_ms,
-        last_caught_up_timestamp_ms=seen.caught_up_ms + clock_offset_ms
-        if seen.caught_up_ms >= 0
+        log_end_offset=progress.end_offset,
+        last_fetch_timestamp_ms=progress.fetched_ms + clock_offset_ms,
+        last_caught_up_timestamp_ms=progress.caught_up_ms + clock_offset_ms
+        if progress.caught_up_ms >= 0
         else -1,
         endpoint=None if endpoint is None else endpoint_to_wire(endpoint),
         is_removed=learner.key in state.voters.removed,
-        is_heard=is_heard(seen),
+        is_heard=is_heard(progress),
     )
 
 

@@ -16,9 +16,9 @@ from dataclasses import dataclass, replace
 from aiofiles.os import wrap
 
 from controller.quorum.disk.scrub import SnapshotScrub
-from controller.quorum.wire.messages import end_to_wire, log_end
+from controller.quorum.wire.messages import offset_and_epoch_from_wire, offset_and_epoch_to_wire
 from controller.raft.snapshots import CHUNK_BYTES_MAX
-from controller.raft.state import HeldSnapshot, RaftState
+from controller.raft.state import LocalSnapshot, RaftState
 from controller.raft.voters import ReplicaKey
 from klamm.common.clock import Clock
 from klamm.common.ids import NO_NODE, Offset, OffsetAndEpoch
@@ -33,7 +33,7 @@ DOWNLOADS_MAX = 32
 
 ReadChunk = Callable[[OffsetAndEpoch, int, int], bytes]
 
-HELD_AFTER_CHUNK_MS = 60_000
+HOLD_MS = 60_000
 """How long a snapshot is kept after its last chunk was requested."""
 
 HOLDS_MAX = 1_024
@@ -63,16 +63,16 @@ class Downloads:
         """The verification task for each snapshot that has been requested."""
 
     def record_request(
-        self, key: ReplicaKey, wanted: OffsetAndEpoch, snapshots: tuple[HeldSnapshot, ...]
+        self, key: ReplicaKey, snapshot_id: OffsetAndEpoch, snapshots: tuple[LocalSnapshot, ...]
     ) -> None:
         """Keep the snapshot that replica `key` is downloading from being deleted, if it exists."""
-        if all(snapshot.snapshot_id != wanted for snapshot in snapshots):
+        if all(snapshot.snapshot_id != snapshot_id for snapshot in snapshots):
             return
         if key not in self._holds and len(self._holds) >= HOLDS_MAX:
-            self._forget()
+            self._expire_holds()
             if len(self._holds) >= HOLDS_MAX:
                 return
-        end_offset = wanted.offset
+        end_offset = snapshot_id.offset
         if key.node_id == NO_NODE and key in self._holds:
             # Several clients without an id share one entry.
             end_offset = min(end_offset, self._holds[key].end_offset)
@@ -84,34 +84,36 @@ class Downloads:
         if hold is not None and end_offset > hold.end_offset and key.node_id != NO_NODE:
             self._holds[key] = replace(hold, end_offset=end_offset)
 
-    async def is_intact(self, wanted: OffsetAndEpoch, snapshots: tuple[HeldSnapshot, ...]) -> bool:
+    async def is_intact(
+        self, snapshot_id: OffsetAndEpoch, snapshots: tuple[LocalSnapshot, ...]
+    ) -> bool:
         """Whether the snapshot is intact and may be served.
 
         Each snapshot is verified once, on its first request. Verification continues even if the
         caller is cancelled, so that retries do not restart it.
         """
-        held = [snapshot.snapshot_id for snapshot in snapshots]
-        self._checks = {key: check for key, check in self._checks.items() if key in held}
-        if wanted not in held:
+        local_ids = [snapshot.snapshot_id for snapshot in snapshots]
+        self._checks = {key: check for key, check in self._checks.items() if key in local_ids}
+        if snapshot_id not in local_ids:
             return True
-        if wanted in self._scrub.damaged:
+        if snapshot_id in self._scrub.damaged:
             return False
-        if wanted not in self._checks:
-            look = _check(self._files, wanted)
-            self._checks[wanted] = asyncio.get_running_loop().create_task(look)
-        check = self._checks[wanted]
+        if snapshot_id not in self._checks:
+            verification = _check(self._files, snapshot_id)
+            self._checks[snapshot_id] = asyncio.get_running_loop().create_task(verification)
+        check = self._checks[snapshot_id]
         intact = await asyncio.shield(check)
-        if intact is None and self._checks.get(wanted) is check:
-            del self._checks[wanted]
+        if intact is None and self._checks.get(snapshot_id) is check:
+            del self._checks[snapshot_id]
         return bool(intact)
 
     def any_before(self, to: OffsetAndEpoch) -> bool:
         """Whether a download, in progress or recently completed, needs the log from before `to`."""
-        self._forget()
+        self._expire_holds()
         return any(hold.end_offset < to.offset for hold in self._holds.values())
 
-    def _forget(self) -> None:
-        since_ms = self._clock.monotonic_ms() - HELD_AFTER_CHUNK_MS
+    def _expire_holds(self) -> None:
+        since_ms = self._clock.monotonic_ms() - HOLD_MS
         self._holds = {
             key: hold for key, hold in self._holds.items() if hold.requested_ms > since_ms
         }
@@ -136,7 +138,7 @@ async def _check(snapshots: SnapshotFiles, snapshot_id: OffsetAndEpoch) -> bool 
     return True
 
 
-def observe(
+def serve_observer_chunk(
     state: RaftState, request: pb.FetchSnapshotRequest, read: ReadChunk
 ) -> pb.FetchSnapshotResponse:
     """Return a snapshot chunk for an observer. Any controller can serve this.
@@ -144,23 +146,23 @@ def observe(
     Raises:
         ValueError: The request is invalid.
     """
-    wanted = log_end(request.snapshot_id)
+    snapshot_id = offset_and_epoch_from_wire(request.snapshot_id)
     response = pb.FetchSnapshotResponse(
         epoch=state.epoch,
         leader_id=state.leader,
-        snapshot_id=end_to_wire(wanted),
+        snapshot_id=offset_and_epoch_to_wire(snapshot_id),
         position=request.position,
     )
     sizes = {snapshot.snapshot_id: snapshot.size_bytes for snapshot in state.snapshots}
-    if wanted not in sizes:
+    if snapshot_id not in sizes:
         response.error = pb.QUORUM_ERROR_SNAPSHOT_NOT_FOUND
         return response
-    response.size_bytes = sizes[wanted]
+    response.size_bytes = sizes[snapshot_id]
     if request.position >= response.size_bytes:
         response.error = pb.QUORUM_ERROR_POSITION_OUT_OF_RANGE
         return response
     max_bytes = max(1, min(request.max_bytes, CHUNK_BYTES_MAX))
-    response.chunk = read(wanted, request.position, max_bytes)
+    response.chunk = read(snapshot_id, request.position, max_bytes)
     if not response.chunk:
         response.error = pb.QUORUM_ERROR_SNAPSHOT_NOT_FOUND
     return response

@@ -44,7 +44,7 @@ from klamm.v1 import quorum_pb2 as pb
 SUCCESSORS_MAX = 64
 OFFSET_MAX = 2**62
 DIRECTORY_ID_BYTES = 16
-_DIRECTORIES_KEPT = 64
+_DIRECTORIES_CACHED_MAX = 64
 """Size of the cache of parsed directory ids. The same few ids appear in every fetch."""
 
 SNAPSHOT_BYTES_MAX = 2**40
@@ -71,7 +71,7 @@ def request_to_wire(request: Request, caller: pb.Caller) -> WireRequest:
             return pb.FetchRequest(
                 caller=caller,
                 epoch=request.epoch,
-                log_end=end_to_wire(request.log_end),
+                log_end=offset_and_epoch_to_wire(request.log_end),
                 high_watermark=request.high_watermark,
                 max_bytes=request.max_bytes,
                 max_wait_ms=request.max_wait_ms,
@@ -82,7 +82,7 @@ def request_to_wire(request: Request, caller: pb.Caller) -> WireRequest:
             return pb.FetchSnapshotRequest(
                 caller=caller,
                 epoch=request.epoch,
-                snapshot_id=end_to_wire(request.snapshot_id),
+                snapshot_id=offset_and_epoch_to_wire(request.snapshot_id),
                 position=request.position,
                 max_bytes=request.max_bytes,
             )
@@ -90,7 +90,7 @@ def request_to_wire(request: Request, caller: pb.Caller) -> WireRequest:
             return pb.VoteRequest(
                 caller=caller,
                 epoch=request.epoch,
-                log_end=end_to_wire(request.log_end),
+                log_end=offset_and_epoch_to_wire(request.log_end),
                 pre_vote=request.pre_vote,
             )
         case BeginQuorumEpochRequest():
@@ -113,7 +113,7 @@ def request_from_wire(wire: WireRequest) -> Request:
             _check(0 <= wire.read_round <= OFFSET_MAX, "read_round", wire.read_round)
             return FetchRequest(
                 epoch=epoch,
-                log_end=log_end(wire.log_end),
+                log_end=offset_and_epoch_from_wire(wire.log_end),
                 high_watermark=Offset(wire.high_watermark),
                 max_bytes=wire.max_bytes,
                 max_wait_ms=wire.max_wait_ms,
@@ -124,12 +124,12 @@ def request_from_wire(wire: WireRequest) -> Request:
             _check(wire.position <= SNAPSHOT_BYTES_MAX, "position", wire.position)
             return FetchSnapshotRequest(
                 epoch=epoch,
-                snapshot_id=log_end(wire.snapshot_id),
+                snapshot_id=offset_and_epoch_from_wire(wire.snapshot_id),
                 position=wire.position,
                 max_bytes=wire.max_bytes,
             )
         case pb.VoteRequest():
-            end = log_end(wire.log_end)
+            end = offset_and_epoch_from_wire(wire.log_end)
             latest = epoch if wire.pre_vote else epoch - 1
             _check(end.epoch <= latest, "log_end.epoch", end.epoch)
             return VoteRequest(epoch=epoch, log_end=end, pre_vote=wire.pre_vote)
@@ -161,9 +161,9 @@ def response_to_wire(response: Response) -> WireResponse:
             if response.successors:
                 wire.resign_reason = loss_to_wire(response.resign_reason)
             if response.diverging is not None:
-                wire.diverging.CopyFrom(end_to_wire(response.diverging))
+                wire.diverging.CopyFrom(offset_and_epoch_to_wire(response.diverging))
             if response.snapshot_id is not None:
-                wire.snapshot_id.CopyFrom(end_to_wire(response.snapshot_id))
+                wire.snapshot_id.CopyFrom(offset_and_epoch_to_wire(response.snapshot_id))
             return wire
         case FetchSnapshotResponse():
             chunk = response.data
@@ -171,7 +171,7 @@ def response_to_wire(response: Response) -> WireResponse:
                 error=error,
                 epoch=response.epoch,
                 leader_id=response.leader,
-                snapshot_id=end_to_wire(response.snapshot_id),
+                snapshot_id=offset_and_epoch_to_wire(response.snapshot_id),
                 size_bytes=response.size_bytes,
                 position=response.position,
                 chunk=chunk if isinstance(chunk, bytes) else b"",
@@ -212,7 +212,7 @@ def response_from_wire(wire: WireResponse) -> Response:
                 refusal=refusal,
                 epoch=epoch,
                 leader=leader,
-                snapshot_id=log_end(wire.snapshot_id),
+                snapshot_id=offset_and_epoch_from_wire(wire.snapshot_id),
                 size_bytes=wire.size_bytes,
                 position=wire.position,
                 length=len(wire.chunk),
@@ -259,7 +259,9 @@ def _fetch_response(
         high_watermark=Offset(wire.high_watermark),
         log_start_offset=Offset(wire.log_start_offset),
         log_end_offset=_log_end_offset(wire),
-        diverging=log_end(wire.diverging) if wire.HasField("diverging") else None,
+        diverging=offset_and_epoch_from_wire(wire.diverging)
+        if wire.HasField("diverging")
+        else None,
         snapshot_id=_snapshot_id(wire.snapshot_id) if wire.HasField("snapshot_id") else None,
         successors=_successors(wire),
         resign_reason=_resign_reason(wire.resign_reason),
@@ -307,11 +309,11 @@ def _verify(data: bytes) -> None:
     )
 
 
-def end_to_wire(end: OffsetAndEpoch) -> pb.OffsetAndEpoch:
+def offset_and_epoch_to_wire(end: OffsetAndEpoch) -> pb.OffsetAndEpoch:
     return pb.OffsetAndEpoch(offset=end.offset, epoch=end.epoch)
 
 
-def log_end(wire: pb.OffsetAndEpoch) -> OffsetAndEpoch:
+def offset_and_epoch_from_wire(wire: pb.OffsetAndEpoch) -> OffsetAndEpoch:
     _check(0 <= wire.offset <= OFFSET_MAX, "offset", wire.offset)
     _check(NO_EPOCH <= wire.epoch <= EPOCH_MAX, "epoch", wire.epoch)
     return OffsetAndEpoch(epoch=Epoch(wire.epoch), offset=Offset(wire.offset))
@@ -319,7 +321,7 @@ def log_end(wire: pb.OffsetAndEpoch) -> OffsetAndEpoch:
 
 def _snapshot_id(wire: pb.OffsetAndEpoch) -> OffsetAndEpoch:
     """Parse the id of a snapshot to download, whose offset must be positive."""
-    found = log_end(wire)
+    found = offset_and_epoch_from_wire(wire)
     _check(found.offset > 0 and found.epoch >= 0, "snapshot_id", found)
     return found
 
@@ -329,7 +331,7 @@ def _epoch(epoch: int) -> Epoch:
     return Epoch(epoch)
 
 
-@lru_cache(_DIRECTORIES_KEPT)
+@lru_cache(_DIRECTORIES_CACHED_MAX)
 def _directory(data: bytes) -> DirectoryId | None:
     if not data:
         return None
@@ -339,12 +341,12 @@ def _directory(data: bytes) -> DirectoryId | None:
 
 def _refusal(error: int) -> Refusal:
     # An unknown error code, perhaps from a newer version, still means that the request failed.
-    return Refusal(error) if error in _KNOWN else Refusal.INVALID_REQUEST
+    return Refusal(error) if error in _REFUSAL_CODES else Refusal.INVALID_REQUEST
 
 
-_KNOWN = frozenset(int(refusal) for refusal in Refusal)
+_REFUSAL_CODES = frozenset(int(refusal) for refusal in Refusal)
 
 
-def _check(holds: bool, what: str, value: object) -> None:
-    if not holds:
+def _check(is_valid: bool, what: str, value: object) -> None:
+    if not is_valid:
         raise ValueError(f"{what}: {value}")

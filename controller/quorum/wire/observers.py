@@ -7,7 +7,7 @@ from klamm.common.clock import Clock
 from klamm.common.ids import NO_NODE, Offset
 
 OBSERVERS_MAX = 4_096
-FORGOTTEN_AFTER_MS = 300_000
+OBSERVER_EXPIRY_MS = 300_000
 """How long an observer stays listed after its last fetch. Kafka uses the same value."""
 
 
@@ -26,7 +26,7 @@ class Observer:
 class Observers:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._seen: dict[ReplicaKey, Observer] = {}
+        self._observers: dict[ReplicaKey, Observer] = {}
 
     def update(self, key: ReplicaKey, end_offset: Offset, high_watermark: Offset) -> None:
         """Record an observer's fetch at `end_offset`.
@@ -37,12 +37,12 @@ class Observers:
         """
         if key.node_id == NO_NODE:
             return
-        if key not in self._seen and len(self._seen) >= OBSERVERS_MAX:
-            self._forget()
-            if len(self._seen) >= OBSERVERS_MAX:
+        if key not in self._observers and len(self._observers) >= OBSERVERS_MAX:
+            self._expire()
+            if len(self._observers) >= OBSERVERS_MAX:
                 return
         now_ms = self._clock.wall_ms()
-        before = self._seen.get(key)
+        before = self._observers.get(key)
         caught_up_ms = -1
         if before is not None:
             caught_up_ms = before.caught_up_wall_ms
@@ -50,7 +50,7 @@ class Observers:
                 caught_up_ms = before.fetched_wall_ms
         if end_offset >= high_watermark:
             caught_up_ms = now_ms
-        self._seen[key] = Observer(
+        self._observers[key] = Observer(
             key=key,
             end_offset=end_offset,
             fetched_ms=self._clock.monotonic_ms(),
@@ -61,13 +61,13 @@ class Observers:
 
     def list(self) -> tuple[Observer, ...]:
         """Return the observers that fetched recently, ordered by id."""
-        self._forget()
-        return tuple(sorted(self._seen.values(), key=lambda observer: observer.key.node_id))
+        self._expire()
+        return tuple(sorted(self._observers.values(), key=lambda observer: observer.key.node_id))
 
-    def _forget(self) -> None:
-        oldest_ms = self._clock.monotonic_ms() - FORGOTTEN_AFTER_MS
-        self._seen = {
+    def _expire(self) -> None:
+        oldest_ms = self._clock.monotonic_ms() - OBSERVER_EXPIRY_MS
+        self._observers = {
             key: observer
-            for key, observer in self._seen.items()
+            for key, observer in self._observers.items()
             if observer.fetched_ms >= oldest_ms
         }

@@ -72,10 +72,10 @@ PROBE_INTERVAL_S = 1.0
 ADDRESS_CHECK_S = 5.0
 """How often to retry a voter's recorded address while a fallback address is in use."""
 
-FOREIGN_S = 10.0
+FOREIGN_EXPIRY_S = 10.0
 """How long a voter stays in `foreign()` after a different cluster answered at its address."""
 
-LEADS_S = 5.0
+LEADER_EXPIRY_S = 5.0
 """How long a peer counts as the leader after it has accepted a fetch."""
 
 WRONG_ADDRESS_LOG_S = 300.0
@@ -126,7 +126,7 @@ class GrpcPeers:
         self._pings = pings
         self._endpoint = endpoint
         self._addresses = Addresses(configured, bootstrap)
-        self._wrong: set[tuple[NodeId, str]] = set()
+        self._wrong_addresses: set[tuple[NodeId, str]] = set()
         """The (peer, address) pairs at which the wrong node answered. Each is logged once."""
         self._warned_s: dict[NodeId, float] = {}
         """When the last warning about each voter's advertised address was logged."""
@@ -165,7 +165,7 @@ class GrpcPeers:
         answers there, which suggests that our log or configuration is out of date.
         """
         address = format_address(endpoint.host, endpoint.port)
-        self._addresses.name(node_id, address)
+        self._addresses.report(node_id, address)
         peer = self._peers.get(node_id)
         if peer is not None and (not peer.is_connected or self._may_be_wrong(peer)):
             self._addresses.choose(node_id, address)
@@ -173,7 +173,7 @@ class GrpcPeers:
 
     def _may_be_wrong(self, peer: "_Peer") -> bool:
         """Whether another node has responded at the peer's address, and the peer has not since."""
-        return (peer.node_id, peer.address) in self._wrong and not peer.has_responded
+        return (peer.node_id, peer.address) in self._wrong_addresses and not peer.has_responded
 
     def _connect_all(self) -> None:
         wanted = self._addresses.in_use()
@@ -197,8 +197,10 @@ class GrpcPeers:
 
     def _forget(self, node_id: NodeId) -> None:
         """Forget a controller that was removed. Its id may be used again."""
-        self._wrong = {
-            (wrong_id, address) for wrong_id, address in self._wrong if wrong_id != node_id
+        self._wrong_addresses = {
+            (wrong_id, address)
+            for wrong_id, address in self._wrong_addresses
+            if wrong_id != node_id
         }
         self._warned_s.pop(node_id, None)
         self._foreign_s.pop(node_id, None)
@@ -207,16 +209,16 @@ class GrpcPeers:
     def _add_peer(self, node_id: NodeId, address: str, channel: grpc.aio.Channel) -> None:
         peer = _Peer(node_id, address, channel, self._post, self.add_endpoint)
         self._peers[node_id] = peer
-        works = [
+        loops = [
             self._keep_connected,
             self._connect_slowly,
             self._reconnect_on_dns_change,
             self._leave_wrong_peer,
         ]
-        peer.tasks = [self._spawn(work(peer)) for work in (*works, self._log_unreachable)]
+        peer.tasks = [self._spawn(work(peer)) for work in (*loops, self._log_unreachable)]
         if self._pings:
             # While another node is at this address, there are several new connections a second.
-            peer.is_quiet = (node_id, address) in self._wrong
+            peer.is_quiet = (node_id, address) in self._wrong_addresses
             peer.tasks.append(self._spawn(peer.keep_pinging(self._transport)))
 
     def unreachable(self) -> tuple[NodeId, ...]:
@@ -252,7 +254,7 @@ class GrpcPeers:
         return tuple(
             peer
             for peer, seen_s in self._foreign_s.items()
-            if asyncio.get_running_loop().time() - seen_s < FOREIGN_S
+            if asyncio.get_running_loop().time() - seen_s < FOREIGN_EXPIRY_S
         )
 
     def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
@@ -415,8 +417,8 @@ class GrpcPeers:
         refusal = await peer.wrong_peer
         if refusal is Refusal.INCONSISTENT_CLUSTER_ID:
             self._foreign_s[peer.node_id] = asyncio.get_running_loop().time()
-        if (peer.node_id, peer.address) not in self._wrong:
-            self._wrong.add((peer.node_id, peer.address))
+        if (peer.node_id, peer.address) not in self._wrong_addresses:
+            self._wrong_addresses.add((peer.node_id, peer.address))
             _log.warning(
                 _WRONG_PEER[refusal], voter=peer.label, address=peer.address, refusal=refusal.name
             )
@@ -563,8 +565,8 @@ class _Peer:
                 self._on_endpoint(
                     response.leader, endpoint_from_wire(wire_response.leader_endpoint)
                 )
-            led = response.leader != NO_NODE and response.epoch < request.epoch
-            self.earlier_leader = (response.leader, response.epoch) if led else None
+            has_earlier_leader = response.leader != NO_NODE and response.epoch < request.epoch
+            self.earlier_leader = (response.leader, response.epoch) if has_earlier_leader else None
             self._is_denied = False
             self._post(ResponseReceived(self.node_id, request, response))
         except grpc.aio.AioRpcError as error:
@@ -588,7 +590,7 @@ class _Peer:
     def fetch(self, request: FetchRequest, wire: pb.FetchRequest, timeout_s: float) -> None:
         """Send a fetch, opening a new stream if the current one is closed or busy."""
         stream = self._stream
-        if stream is None or stream.over or stream.busy:
+        if stream is None or stream.is_closed or stream.busy:
             if stream is not None:
                 stream.abandon()
             stream = self._stream = _FetchStream(
@@ -647,7 +649,7 @@ class _Peer:
     @property
     def is_leader(self) -> bool:
         """Whether the peer recently accepted a fetch, which only a leader does."""
-        return asyncio.get_running_loop().time() - self._accepted_s < LEADS_S
+        return asyncio.get_running_loop().time() - self._accepted_s < LEADER_EXPIRY_S
 
     @property
     def is_connected(self) -> bool:
@@ -747,15 +749,15 @@ class _FetchStream:
 
     def __init__(self, peer: NodeId, call: FetchCall, post: Post, on_endpoint: OnEndpoint) -> None:
         self._on_endpoint = on_endpoint
-        self.over = False
+        self.is_closed = False
         self._peer = peer
         self._call = call
         self._post = post
         self._pending_request: FetchRequest | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
-        self._reading = self._loop.create_task(self._read())
-        self._writing: asyncio.Task[None] | None = None
+        self._read_task = self._loop.create_task(self._read())
+        self._write_task: asyncio.Task[None] | None = None
 
     @property
     def busy(self) -> bool:
@@ -766,7 +768,7 @@ class _FetchStream:
         assert not self.busy, "one fetch at a time"
         self._pending_request = request
         self._timer = self._loop.call_later(timeout_s, self.end, LossReason.FETCH_TIMEOUT)
-        self._writing = self._loop.create_task(self._write(wire, self._writing))
+        self._write_task = self._loop.create_task(self._write(wire, self._write_task))
 
     async def _write(self, wire: pb.FetchRequest, before: "asyncio.Task[None] | None") -> None:
         # The response may arrive before the write of the request has completed, and concurrent
@@ -788,7 +790,7 @@ class _FetchStream:
         self._pending_request = None
         if self._timer is not None:
             self._timer.cancel()
-        if self.over or request is None:
+        if self.is_closed or request is None:
             self.end(LossReason.FETCH_FAILED)  # A response without a request.
             return
         try:
@@ -805,22 +807,22 @@ class _FetchStream:
 
     def abandon(self) -> None:
         """Close the stream without posting StreamLost."""
-        self.over = True
-        self._give_up()
+        self.is_closed = True
+        self._cancel()
 
     def end(self, reason: LossReason) -> None:
         """Close the stream and post StreamLost, once."""
-        if self.over:
+        if self.is_closed:
             return
-        self.over = True
-        self._give_up()
+        self.is_closed = True
+        self._cancel()
         self._post(StreamLost(self._peer, reason))
 
-    def _give_up(self) -> None:
+    def _cancel(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._call.cancel()
         # A read or write on a cancelled call may never complete, so cancel those tasks too.
-        self._reading.cancel()
-        if self._writing is not None:
-            self._writing.cancel()
+        self._read_task.cancel()
+        if self._write_task is not None:
+            self._write_task.cancel()

@@ -23,7 +23,7 @@ from tests.process.commands import klamm
 
 pytestmark = pytest.mark.process
 
-OF_CLUSTER = re.compile(
+CLUSTER_GAUGES = re.compile(
     r"^(controller_brokers|controller_offline_partitions|\w+_offlinepartitionscount"
     r"|controller_broker_fenced|raft_voter_lost)\b",
     re.MULTILINE,
@@ -69,7 +69,7 @@ def check_former_leader(node: NodeLayout) -> None:
     ]
     page = get(node, "/metrics").text
     assert {"controller_active 0.0", "raft_current_leader -1.0"} <= set(page.splitlines())
-    assert not OF_CLUSTER.findall(page)
+    assert not CLUSTER_GAUGES.findall(page)
     assert asyncio.run(has_lost_leader(node))
 
 
@@ -116,7 +116,7 @@ def test_an_outage_is_shown_while_it_lasts_and_afterwards(tmp_path: Path) -> Non
         nodes = {node.name: node for node in kafka.layout.nodes}
         local = ("--dir", str(kafka.layout.directory))
         first = kafka.active_controller()
-        assert OF_CLUSTER.findall(get(nodes[first], "/metrics").text)
+        assert CLUSTER_GAUGES.findall(get(nodes[first], "/metrics").text)
         with kafka.cut(first):
             kafka.until(lambda: kafka.active_controller() != first)
             kafka.create_topic("orders")

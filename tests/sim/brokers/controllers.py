@@ -257,7 +257,7 @@ class SimulatedControllers:
         return epochs
 
     def _write(self, *records: MetadataRecord) -> None:
-        if self.end_leases(self._view.deposed(records)):
+        if self.end_leases(self._view.deposed_leaders(records)):
             raise LeaseHeldError
         if records:
             self.history.append((self.end, records))

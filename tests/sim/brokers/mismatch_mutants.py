@@ -112,7 +112,7 @@ MUTANTS = (
     Mutant(
         "leadership skips no producer ids",
         "after an old copy of the controllers' disks, a new record is taken for a retry",
-        _patch(producer_ids, "first_of_leadership", lambda next_id, *_: next_id),
+        _patch(producer_ids, "first_id_after_election", lambda next_id, *_: next_id),
         NEW_PRODUCERS,
     ),
     Mutant(
@@ -154,7 +154,7 @@ MUTANTS = (
     Mutant(
         "added partition begins with epoch 0",
         "a partition that is added again after a restore continues the log of the former one",
-        _patch(create_partitions, "_after_restores", lambda new, _topic: new),
+        _patch(create_partitions, "_with_restored_epoch", lambda new, _topic: new),
         "regrown topics",
     ),
     Mutant(

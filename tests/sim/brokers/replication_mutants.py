@@ -76,7 +76,7 @@ def _drop_in_any_epoch(self: Partition, image: PartitionImage) -> bool:
 def _in_the_same_epoch(
     partition: PartitionImage, update: partition_leaders.Update, *rest: Any
 ) -> PartitionChange | None:
-    return _change_to(partition, update._replace(lost=(), raises_epoch=False), *rest)
+    return _change_to(partition, update._replace(lost=(), bumps_epoch=False), *rest)
 
 
 def _without_producers(self: Partition, image: PartitionImage) -> bool:

@@ -42,7 +42,7 @@ def _only_of_leaders(verdict: LossVerdict, evidence: Evidence, standing: Standin
 
 
 def _in_the_same_epoch(partition: Any, update: partition_leaders.Update, *more: Any) -> Any:
-    return _change_to(partition, update._replace(raises_epoch=False), *more)
+    return _change_to(partition, update._replace(bumps_epoch=False), *more)
 
 
 def _not_of_disks(

@@ -21,7 +21,7 @@ states         controllers whose metadata images must agree
 failovers      brokers that come and go, with failovers in many parts
 registers      real clients that query and change topics, checked for linearizability
 lost_leaders   leaders whose pings are late, and leaders whose machine is lost
-roll_calls     removals of voters just after others have failed
+liveness_checks     removals of voters just after others have failed
 shared_reads   many concurrent reads at the standbys, while leaders freeze
 subscribers    brokers that follow the log with the real subscription
 lasting        faults that never end, and the progress that there must be meanwhile

@@ -31,7 +31,7 @@ LOOKS_EVERY_S = (0.05, 0.2, 1.0)
 class Between:
     """Replaces `MetadataStateMachine` where the simulated controllers make no decisions."""
 
-    async def append_other(
+    async def append_between_decisions(
         self, append: Callable[[], Awaitable[Offset]], timeout_ms: int
     ) -> Offset:
         del timeout_ms

@@ -172,8 +172,8 @@ def _only_by_its_author() -> list[Patch]:
 
 
 def _first_part_is_the_last() -> list[Patch]:
-    honest = brokers._remove
-    return [(brokers, "_remove", lambda *of, **named: (honest(*of, **named)[0], True))]
+    honest = brokers._remove_from_isrs
+    return [(brokers, "_remove_from_isrs", lambda *of, **named: (honest(*of, **named)[0], True))]
 
 
 MUTANTS = (

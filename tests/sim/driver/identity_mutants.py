@@ -82,7 +82,7 @@ def _whoever_has_the_id_asks() -> list[Patch]:
 def _the_last_one_takes_its_place() -> list[Patch]:
     """Any disk other than the voter's counts as new, even one that the node had before."""
     honest = VoterChanges._complete_voter
-    asked = VoterChanges._not_replaceable
+    asked = VoterChanges._replacement_refusal
 
     def filled_voter(
         self: VoterChanges,
@@ -100,7 +100,7 @@ def _the_last_one_takes_its_place() -> list[Patch]:
 
     return [
         (VoterChanges, "_complete_voter", filled_voter),
-        (VoterChanges, "_not_replaceable", not_replaceable),
+        (VoterChanges, "_replacement_refusal", not_replaceable),
     ]
 
 

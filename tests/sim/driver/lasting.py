@@ -193,7 +193,7 @@ def _follows_any_controller() -> list[Patch]:
         address = random.choice(self._connections.addresses)
         await self._fetch(Leader(NO_NODE, NO_EPOCH, address))
 
-    return [(MetadataFollower, "_follow", follow), (QuorumService, "_leads", lambda _: True)]
+    return [(MetadataFollower, "_follow", follow), (QuorumService, "_is_leader", lambda _: True)]
 
 
 def _full_disk_is_ignored() -> list[Patch]:

@@ -12,7 +12,7 @@ from controller.quorum.applier import Applier, Delivery
 from controller.quorum.disk.quorum_state import format_state
 from controller.quorum.disk.startup_recovery import RecoveredDisk, _StartupRecovery
 from controller.quorum.disk.store import LogStore
-from controller.quorum.driver_interfaces import Flushed
+from controller.quorum.driver_interfaces import OnFlushed
 from controller.quorum.errors import resolve
 from controller.quorum.proposals import Group, Proposals
 from controller.quorum.quorum import Quorum
@@ -33,10 +33,10 @@ from tests.sim.driver import (
     failovers,
     identity_mutants,
     lasting,
+    liveness_checks,
     lost_leaders,
     lost_sector_mutants,
     registers,
-    roll_calls,
     shared_reads,
     snapshot_mutants,
     turnover_mutants,
@@ -47,7 +47,7 @@ from tests.sim.planting import Mutant, Patch
 
 
 def _flush_nothing() -> list[Patch]:
-    def flush(self: LogStore, done: Flushed) -> None:
+    def flush(self: LogStore, done: OnFlushed) -> None:
         asyncio.get_running_loop().call_soon(done, self._log.end_offset)
 
     return [(LogStore, "flush", flush)]
@@ -56,7 +56,7 @@ def _flush_nothing() -> list[Patch]:
 def _flush_names_the_end_of_now() -> list[Patch]:
     real = LogStore.flush
 
-    def flush(self: LogStore, done: Flushed) -> None:
+    def flush(self: LogStore, done: OnFlushed) -> None:
         def named(end: Offset | BaseException) -> None:
             done(end if isinstance(end, BaseException) else self._log.end_offset)
 
@@ -168,7 +168,7 @@ def _claims_ahead_of_the_commits() -> list[Patch]:
 
 def _breaks_are_not_told() -> list[Patch]:
     def end(self: _FetchStream, reason: LossReason) -> None:
-        self.over = True
+        self.is_closed = True
         self._call.cancel()
 
     return [(_FetchStream, "end", end)]
@@ -195,7 +195,7 @@ def _failed_fsyncs_are_tried_again() -> list[Patch]:
     """A failed fsync is ignored. The next one succeeds, but the data is not on the disk
     (fsyncgate)."""
 
-    def flush(self: LogStore, done: Flushed) -> None:
+    def flush(self: LogStore, done: OnFlushed) -> None:
         end = self._log.end_offset
 
         def forgiven(outcome: Offset | BaseException) -> None:
@@ -244,7 +244,7 @@ def _a_group_has_one_end() -> list[Patch]:
             if commit_ms is None:
                 resolve(future, group.end_offset)
             else:
-                self._appended(group.epoch, group.end_offset, future, commit_ms)
+                self._on_appended(group.epoch, group.end_offset, future, commit_ms)
 
     return [(Proposals, "accept", accept)]
 
@@ -374,7 +374,7 @@ MUTANTS = (
     *snapshot_mutants.MUTANTS,
     *turnover_mutants.MUTANTS,
     *registers.MUTANTS,
-    *roll_calls.MUTANTS,
+    *liveness_checks.MUTANTS,
     *shared_reads.MUTANTS,
 )
 

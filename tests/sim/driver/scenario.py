@@ -19,9 +19,9 @@ from tests.sim.driver.lasting import (
     progress_while_faults_last,
     seeded_module_random,
 )
+from tests.sim.driver.liveness_checks import LIVENESS_CHECKS, removals_after_failures
 from tests.sim.driver.lost_leaders import LOST_LEADERS, late_pings_and_lost_leaders
 from tests.sim.driver.registers import REGISTERS
-from tests.sim.driver.roll_calls import ROLL_CALLS, removals_after_failures
 from tests.sim.driver.settling import settle
 from tests.sim.driver.shared_reads import SHARED_READS, concurrent_reads_and_frozen_leaders
 from tests.sim.driver.snapshots import Snapshots, small
@@ -180,7 +180,7 @@ PROFILES: dict[str, Callable[[DriverWorld, Run], Awaitable[object]]] = {
     LASTING: partial(_with_lasting_faults, LastingFaults),
     "sick-leader": partial(_with_lasting_faults, SickLeader),
     LOST_LEADERS: lambda world, _: late_pings_and_lost_leaders(world),
-    ROLL_CALLS: lambda world, _: removals_after_failures(world),
+    LIVENESS_CHECKS: lambda world, _: removals_after_failures(world),
     SHARED_READS: lambda world, _: concurrent_reads_and_frozen_leaders(world),
     "blackout": lambda world, _: all_lose_power(world),
     "fresh-snapshot": lambda world, _: directed.lose_power_after_snapshot(world),

@@ -34,7 +34,7 @@ def small() -> Iterator[None]:
         (download, "CHUNK_BYTES_FIRST", 700),
         (download, "CHUNK_BYTES_MIN", 200),
         (download, "CHUNK_BYTES_MAX", 1_500),
-        (downloads, "HELD_AFTER_CHUNK_MS", 300),
+        (downloads, "HOLD_MS", 300),
     )
     before = [(owner, name, getattr(owner, name)) for owner, name, _ in patches]
     for owner, name, value in patches:
@@ -85,7 +85,7 @@ class Snapshots:
             await wrap(part.finish)()
         except (OSError, KlammError):
             return  # A later snapshot may succeed.
-        quorum.snapshot_written(point.snapshot_id, len(data))
+        quorum.on_snapshot_written(point.snapshot_id, len(data))
         self._world.tell("snapshot", node.incarnation, end)
 
 

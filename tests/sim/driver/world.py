@@ -234,7 +234,7 @@ class Node:
         """Whether it is a voter according to its own log."""
         known = self.knows() or (self.configured,)
         directory_id = self.disk.directory_id
-        return known[-1].admits(ReplicaKey(node_id=NodeId(self.id), directory_id=directory_id))
+        return known[-1].has_voter(ReplicaKey(node_id=NodeId(self.id), directory_id=directory_id))
 
     @property
     def is_sound(self) -> bool:

@@ -31,7 +31,7 @@ from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.storage.epochs import EpochChain
 
-NOW = ev.Moment(now_ms=0, draw=0.0)
+NOW = ev.Moment(now_ms=0, random=0.0)
 FAR_MS = 1_000_000
 
 
@@ -133,8 +133,8 @@ def timeless(state: RaftState) -> RaftState:
         case Leader():
             progress = tuple(
                 replace(
-                    progress, fetched_ms=0, caught_up_ms=-1, begin_ms=FAR_MS, begin_failures=0,
-                    leader_end_at_fetch=Offset(0),
+                    progress, fetched_ms=0, caught_up_ms=-1, begin_epoch_due_ms=FAR_MS,
+                    begin_epoch_failures=0, leader_end_at_fetch=Offset(0),
                 )
                 for progress in role.progress
             )  # fmt: skip
@@ -179,7 +179,7 @@ class Turn:
         """A deadline has come, whichever it is."""
         role = self.state.role
         if isinstance(role, Leader):
-            progress = tuple(replace(progress, begin_ms=0) for progress in role.progress)
+            progress = tuple(replace(progress, begin_epoch_due_ms=0) for progress in role.progress)
             parked = tuple(replace(fetch, deadline_ms=0) for fetch in role.parked)
             self._as_if(replace(role, progress=progress, parked=parked))
         else:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from tests.sim.quorum.node import Node
 
 SLACK_MS = 2.0
-"""Tolerance, because nodes read their clocks in whole milliseconds."""
+"""FaultTolerance, because nodes read their clocks in whole milliseconds."""
 
 
 class Contact:

@@ -226,7 +226,7 @@ def read_vote(disk: "Disk", config: RaftConfig) -> SavedState:
 
 
 def is_a_voters(disk: "Disk", config: RaftConfig) -> bool:
-    return [config.voters, *(voters for _, voters in disk.voters())][-1].admits(config.key)
+    return [config.voters, *(voters for _, voters in disk.voters())][-1].has_voter(config.key)
 
 
 def replace_vote(disk: "Disk", last_epoch: int) -> SavedState:

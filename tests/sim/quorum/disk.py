@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, field
 
 from controller.raft.messages import FetchedBatch
-from controller.raft.state import HeldSnapshot, SavedState
+from controller.raft.state import LocalSnapshot, SavedState
 from controller.raft.voters import VoterHistory, VoterSet
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.storage.epochs import NOTHING_BEFORE, EpochChain
@@ -131,10 +131,10 @@ class Disk:
         self.batches = batches
         self.starts = {batch.base_offset: place for place, batch in enumerate(batches)}
 
-    def held(self) -> tuple[HeldSnapshot, ...]:
+    def held(self) -> tuple[LocalSnapshot, ...]:
         ids = sorted(self.snapshots, key=lambda snapshot_id: snapshot_id.offset)
         return tuple(
-            HeldSnapshot(snapshot_id=position, size_bytes=self.snapshots[position].size_bytes)
+            LocalSnapshot(snapshot_id=position, size_bytes=self.snapshots[position].size_bytes)
             for position in ids
         )
 

@@ -360,7 +360,7 @@ class FaultSchedule:
 
 def _is_removed_and_above(node: "Node", leader: "Node") -> bool:
     named = leader.disk.voters()
-    removed = bool(named) and not named[-1][1].admits(node.config.key)
+    removed = bool(named) and not named[-1][1].has_voter(node.config.key)
     return removed and node.epoch > leader.epoch
 
 

@@ -256,7 +256,7 @@ class Invariants:
     def whole_again(self, node: "Node") -> None:
         """15. Checks that a node which has recovered has again what it had helped to commit."""
         assert node.state is not None
-        if node.id < node.world.faults.voters and not node.state.admits(node.config.key):
+        if node.id < node.world.faults.voters and not node.state.has_voter(node.config.key):
             node.is_new_disk = True
         self.truncated(node)
 

@@ -47,7 +47,7 @@ def _wait_until_all_have_joined(world: "QuorumWorld") -> None:
     majority (docs/decisions/006-node-and-directory-id.md)."""
     end_ms = world.now_ms + JOIN_MS
     while not all(
-        node.state is not None and len(node.state.voters.named_ids) == len(world.voters)
+        node.state is not None and len(node.state.voters.ids_with_directory) == len(world.voters)
         for node in world.voters
     ):
         assert world.now_ms < end_ms, "not all voters have joined"

@@ -140,7 +140,7 @@ class Node:
     @property
     def is_voter_by_its_log(self) -> bool:
         named = [self.config.voters, *(voters for _, voters in self.disk.voters())]
-        return named[-1].admits(self.config.key)
+        return named[-1].has_voter(self.config.key)
 
     def start(self) -> None:
         """Start from what is on the disk."""
@@ -306,7 +306,7 @@ class Node:
         self.world.after(max(0.0, at_ms - self.now_ms) / self.clock_rate + CLOCK_GRAIN_MS, due)
 
     def _moment(self) -> Moment:
-        return Moment(now_ms=int(self.now_ms), draw=self.world.rng.random())
+        return Moment(now_ms=int(self.now_ms), random=self.world.rng.random())
 
     # ── effects ──────────────────────────────────────────────────────────────────────────────
 

@@ -208,7 +208,7 @@ PLANTED = (
             "a witness deposes only the leader",
             "two replicas that have copied each other are deposed in turn",
             losses,
-            "_as_short_as_leader",
+            "_replicas_lacking_records",
             lambda partition, _: (partition.leader,),
         ),
         Promise.SETTLING,

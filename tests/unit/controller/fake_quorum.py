@@ -11,9 +11,9 @@ from controller.quorum.state_machine import (
     LogMovedError,
     Peer,
     StateMachine,
-    Transferred,
+    TransferResult,
 )
-from controller.raft.state import HeldSnapshot
+from controller.raft.state import LocalSnapshot
 from controller.raft.voters import Voter, VoterSet
 from klamm.common.errors import (
     ApiError,
@@ -47,7 +47,7 @@ class FakeQuorum(Quorum):
     log_start_offset = Offset(0)
     stored_log: EpochChain | None = None
     refused_proposals = 0
-    snapshots: tuple[HeldSnapshot, ...] = ()
+    snapshots: tuple[LocalSnapshot, ...] = ()
     damaged_snapshots: frozenset[OffsetAndEpoch] = frozenset()
     peers = PEERS
     voters = VoterSet(tuple(Voter(node_id=peer.node_id) for peer in PEERS))
@@ -187,13 +187,13 @@ class FakeQuorum(Quorum):
     async def describe(self, timeout_ms: int) -> quorum_pb2.DescribeQuorumResponse:
         return quorum_pb2.DescribeQuorumResponse(leader_id=self.leader, leader_epoch=self.epoch)
 
-    async def transfer(self, to: NodeId, timeout_ms: int) -> Transferred:
+    async def transfer(self, to: NodeId, timeout_ms: int) -> TransferResult:
         if self.leader != self.node_id:
             raise NotControllerError(self.leader, self.epoch)
         if to not in {peer.node_id for peer in self.peers}:
             raise ApiError(ErrorCode.VOTER_NOT_FOUND, f"controller {to} is not a voter")
         self.elect(to)
-        return Transferred(former=self.node_id, leader=to, epoch=self.epoch, took_ms=5)
+        return TransferResult(former=self.node_id, leader=to, epoch=self.epoch, took_ms=5)
 
     async def _until(self, condition: Callable[[], bool], timeout_ms: int) -> None:
         try:

@@ -114,7 +114,7 @@ class FakeLog:
 
     def __init__(self, metadata: FakeMetadata) -> None:
         self._metadata = metadata
-        self.draw = Random(1).randrange
+        self.randrange = Random(1).randrange
         self.new_id = uuid4
 
     @property

@@ -94,7 +94,7 @@ async def test_a_voter_with_the_same_id_is_replaced_only_when_it_is_silent(
     observer = Observer(VoterSet((FORMER, LEADER)), monkeypatch)
     observer.former_fetched_ms = NOW_MS - CONFIG.raft.fetch_timeout_ms
     assert await observer.attempts(3) == []
-    assert "may still be in use" in observer.auto_join.obstacle
+    assert "may still be in use" in observer.auto_join.last_error
     observer.former_fetched_ms -= 1
     assert await observer.attempts(2) == ["replace"]
 

@@ -49,7 +49,7 @@ async def test_a_queued_heartbeat_does_not_unfence_the_next_process(world: Activ
     epoch = await world.register(BROKER)
     voter_change = asyncio.Future[Offset]()
     blocker = asyncio.create_task(
-        world.active.metadata.append_other(lambda: voter_change, DEADLINE_MS)
+        world.active.metadata.append_between_decisions(lambda: voter_change, DEADLINE_MS)
     )
     await run_ready_tasks()
     restart = asyncio.create_task(world.register(BROKER, life=2))

@@ -11,7 +11,7 @@ from controller.plan.create_partitions import CreatePartitionsResult, MorePartit
 from controller.plan.decision import Decision
 from controller.plan.elect_leaders import ElectionType
 from controller.plan.topics import CreateResult, Defaults, NewTopic
-from controller.quorum.control_records import snapshot_pieces
+from controller.quorum.control_records import encode_snapshot
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.common.request_limits import PARTITIONS_MAX
@@ -151,7 +151,7 @@ async def test_a_controller_that_is_elected_again_examines_all_partitions_again(
     offline = PartitionChange(0, isr=(), leader=NO_NODE, elr=(NodeId(1),))
     record = PartitionChangeRecord(topic_id=topic.topic_id, changes=(offline,))
     image = replay(log.image, (record,), log.image.provenance)
-    pieces = snapshot_pieces(image, world.quorum.voters, last_timestamp_ms=1, timestamp_ms=1)
+    pieces = encode_snapshot(image, world.quorum.voters, last_timestamp_ms=1, timestamp_ms=1)
     await log.on_snapshot(image.provenance, ((memoryview(it),) for it, _ in pieces if it))
     world.lead()
     await settle()

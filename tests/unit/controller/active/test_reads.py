@@ -106,7 +106,9 @@ async def test_a_decision_counts_only_in_the_epoch_of_its_state(
 async def test_a_voter_change_without_effect_does_not_move_the_offset_of_reads_back(
     world: ActiveWorld,
 ) -> None:
-    await world.active.metadata.append_other(AsyncMock(return_value=Offset(1)), DEADLINE_MS)
+    await world.active.metadata.append_between_decisions(
+        AsyncMock(return_value=Offset(1)), DEADLINE_MS
+    )
     _, offset = await world.create("a")
     assert offset == world.quorum.high_watermark
 
@@ -120,7 +122,7 @@ async def test_reads_do_not_wait_for_a_voter_change_that_was_lost_in_an_election
         world.quorum.elect(next_leader)
         return lost_end
 
-    await world.active.metadata.append_other(append, DEADLINE_MS)
+    await world.active.metadata.append_between_decisions(append, DEADLINE_MS)
     if not world.active.metadata.active:
         world.lead()
     _, offset = await world.committed(world.create("a"))

@@ -173,7 +173,9 @@ async def test_a_decision_whose_time_has_run_out_while_it_waited_writes_nothing(
     await world.with_broker()
     end = world.quorum.log_end.offset
     appended: asyncio.Future[Offset] = asyncio.get_running_loop().create_future()
-    other = asyncio.ensure_future(world.active.metadata.append_other(lambda: appended, DEADLINE_MS))
+    other = asyncio.ensure_future(
+        world.active.metadata.append_between_decisions(lambda: appended, DEADLINE_MS)
+    )
     late = asyncio.ensure_future(world.create("a"))
     await run_ready_tasks()
     world.clock.now_ms += DEADLINE_MS + 1

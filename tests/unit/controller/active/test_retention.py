@@ -34,7 +34,7 @@ def test_an_interval_of_zero_disables_snapshots_by_time() -> None:
 
 
 def test_the_spread_delays_snapshots_so_that_nodes_do_not_write_them_together() -> None:
-    late = Trigger(bytes_max=100, interval_ms=1_000, spread=0.999)
+    late = Trigger(bytes_max=100, interval_ms=1_000, jitter=0.999)
     assert not late.due(120, 1_200)
     assert late.due(125, 0)
     assert late.due(1, 1_250)

@@ -14,7 +14,7 @@ from controller.active.voter_changes import ReplaceVoter, VoterChanges
 from controller.quorum.endpoint_directory import EndpointDirectory
 from controller.quorum.quorum import Quorum
 from controller.raft.effects import ChangeRefusal
-from controller.raft.membership import Preview, Refused, Tolerance
+from controller.raft.membership import FaultTolerance, Preview, Refused
 from controller.raft.voters import AddVoter, RemoveVoter, Voter, VoterSet
 from klamm.common.errors import ApiError, CommitUnknownError, NotControllerError
 from klamm.common.ids import DirectoryId, NodeId, Offset
@@ -35,7 +35,7 @@ AFTER = BEFORE.without_voter(NodeId(3))
 REMOVAL = RemoveVoter(key=key(3))
 END = Offset(10)
 """The end offset of the change."""
-HEALTHY = Tolerance(voters=3, healthy=3)
+HEALTHY = FaultTolerance(voters=3, healthy=3)
 ALLOWED = Preview(before=HEALTHY, after=HEALTHY, voters=AFTER, refused=None, awaits_responses=False)
 
 
@@ -49,7 +49,7 @@ class Leader:
         self.quorum.preview_voters.return_value = ALLOWED
         self.append = AsyncMock(return_value=END)
         self.clock = FakeClock()
-        log = Mock(MetadataStateMachine, append_other=self.append)
+        log = Mock(MetadataStateMachine, append_between_decisions=self.append)
         self.changes = VoterChanges(self.quorum, log, self.clock)
 
     def depose(self, *_: object) -> None:
@@ -92,10 +92,10 @@ async def test_a_change_is_done_if_the_leader_resigns_after_committing_it(leader
     assert changed.end_offset == END
 
 
-async def test_a_dry_run_fails_if_the_leader_is_deposed_during_the_roll_call(
+async def test_a_dry_run_fails_if_the_leader_is_deposed_during_the_liveness_check(
     leader: Leader,
 ) -> None:
-    leader.quorum.call_roll.side_effect = leader.depose
+    leader.quorum.check_liveness.side_effect = leader.depose
     with pytest.raises(NotControllerError):
         await leader.changes.dry_run(REMOVAL)
 
@@ -107,12 +107,12 @@ async def test_a_deposed_leader_stops_waiting_for_a_new_voter(leader: Leader) ->
             await leader.changes.change(AddVoter(voter=Voter(node_id=NodeId(4))), DEADLINE_MS)
 
 
-async def test_the_roll_call_is_repeated_after_a_temporary_refusal(leader: Leader) -> None:
-    """A refusal ends the roll call early, so healthy voters would seem to be missing."""
-    busy = Refused(why=ChangeRefusal.CHANGE_UNDER_WAY, message="another change is in progress")
+async def test_the_liveness_check_is_repeated_after_a_temporary_refusal(leader: Leader) -> None:
+    """A refusal ends the liveness check early, so healthy voters would seem to be missing."""
+    busy = Refused(why=ChangeRefusal.CHANGE_IN_PROGRESS, message="another change is in progress")
     leader.quorum.preview_voters.side_effect = [replace(ALLOWED, refused=busy), ALLOWED]
     await leader.changes.change(REMOVAL, DEADLINE_MS)
-    assert leader.quorum.call_roll.await_count == 2
+    assert leader.quorum.check_liveness.await_count == 2
 
 
 async def test_a_disk_is_not_replaced_by_one_that_lags(leader: Leader) -> None:

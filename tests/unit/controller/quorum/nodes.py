@@ -209,7 +209,7 @@ class Member:
         part = self.node.snapshot_files.create(point.snapshot_id)
         part.append(data)
         part.finish()
-        self.node.snapshot_written(point.snapshot_id, len(data))
+        self.node.on_snapshot_written(point.snapshot_id, len(data))
         async with asyncio.timeout(DEADLINE_S):
             while point.snapshot_id not in [
                 snapshot.snapshot_id for snapshot in self.node.snapshots
@@ -294,7 +294,7 @@ class Log:
     def __init__(self, member: Member) -> None:
         self.member = member
 
-    async def append_other(
+    async def append_between_decisions(
         self, append: Callable[[], Awaitable[Offset]], timeout_ms: int
     ) -> Offset:
         return await append()

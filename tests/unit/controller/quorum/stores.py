@@ -4,7 +4,7 @@ from pathlib import Path
 from uuid import UUID
 
 from controller.quorum.disk.bounds import EPOCH_STRIDE, QUORUM_BOUNDS
-from controller.quorum.disk.known_voters import HasPeers, peers_of
+from controller.quorum.disk.known_voters import HasPeers, has_peers_check
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state
 from controller.quorum.disk.startup_recovery import METADATA_LOG
 from controller.quorum.disk.store import LogStore
@@ -28,7 +28,7 @@ SMALL = LogConfig(segment_bytes=250)
 """A segment has a few batches."""
 VOTED = SavedState(epoch=Epoch(7), voted_for=ReplicaKey(node_id=NodeId(2)))
 CEILING = Epoch(7 + EPOCH_STRIDE)
-OTHERS = peers_of(NodeId(1), configured=True)
+OTHERS = has_peers_check(NodeId(1), configured=True)
 
 VOTERS = VoterSet(
     tuple(

@@ -9,8 +9,8 @@ import pytest
 
 from controller.quorum.disk.scrub import SnapshotScrub
 from controller.quorum.wire import downloads
-from controller.quorum.wire.downloads import HELD_AFTER_CHUNK_MS, Downloads
-from controller.raft.state import HeldSnapshot
+from controller.quorum.wire.downloads import HOLD_MS, Downloads
+from controller.raft.state import LocalSnapshot
 from controller.raft.voters import ReplicaKey
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.storage.files import SystemFiles
@@ -27,7 +27,7 @@ def key(node_id: int) -> ReplicaKey:
     return ReplicaKey(node_id=NodeId(node_id), directory_id=DirectoryId(uuid.UUID(int=node_id)))
 
 
-HELD = tuple(HeldSnapshot(snapshot_id=at(number), size_bytes=1) for number in (100, 200, 300))
+HELD = tuple(LocalSnapshot(snapshot_id=at(number), size_bytes=1) for number in (100, 200, 300))
 FILES = SnapshotFiles(disk(0), DIRECTORY)
 SLOW = key(2)
 QUICK = key(3)
@@ -48,11 +48,11 @@ def test_a_snapshot_is_kept_during_the_download_and_some_time_afterwards(
     clock: FakeClock, held: Downloads
 ) -> None:
     held.record_request(SLOW, at(200), HELD)
-    clock.now_ms += HELD_AFTER_CHUNK_MS - 1
+    clock.now_ms += HOLD_MS - 1
     assert held.any_before(at(300))
     assert not held.any_before(at(200)), "the log may begin at the snapshot that is downloaded"
     held.record_request(SLOW, at(200), HELD)
-    clock.now_ms += HELD_AFTER_CHUNK_MS - 1
+    clock.now_ms += HOLD_MS - 1
     assert held.any_before(at(300)), "a later chunk must extend the hold"
     clock.now_ms += 1
     assert not held.any_before(at(300)), "the download was abandoned"
@@ -85,7 +85,7 @@ def test_observers_without_an_id_hold_the_oldest_snapshot_for_a_fixed_time(
     held.record_request(NAMELESS, at(300), HELD)
     held.record_fetch(NAMELESS, Offset(1_000))
     assert held.any_before(at(101))
-    clock.now_ms += HELD_AFTER_CHUNK_MS
+    clock.now_ms += HOLD_MS
     assert not held.any_before(at(101))
 
 
@@ -150,6 +150,6 @@ def test_the_number_of_held_snapshots_is_limited(
     assert not held.any_before(at(200)), (
         "the second download was not held, because there was no room"
     )
-    clock.now_ms += HELD_AFTER_CHUNK_MS
+    clock.now_ms += HOLD_MS
     held.record_request(QUICK, at(100), HELD)
     assert held.any_before(at(200)), "the hold has expired, so there is room for another one"

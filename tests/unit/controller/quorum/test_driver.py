@@ -11,8 +11,8 @@ from uuid import UUID
 import pytest
 
 from controller.quorum import driver
-from controller.quorum.driver import INBOX_MAX, STEPS_PER_TURN, QuorumDriver
-from controller.quorum.driver_interfaces import Flushed
+from controller.quorum.driver import INBOX_MAX, STEPS_PER_YIELD, QuorumDriver
+from controller.quorum.driver_interfaces import OnFlushed
 from controller.raft.effects import (
     AppendChunk,
     AppendControl,
@@ -76,7 +76,7 @@ class FakeStore:
     async def truncate(self, to: Offset) -> None:
         raise AssertionError("not a follower's test")
 
-    async def keep_bounds(self) -> None:
+    async def keep_bounds_updated(self) -> None:
         pass
 
     async def scrub(self) -> None:
@@ -98,7 +98,7 @@ class FakeStore:
     def ends_batch(self, offset: Offset) -> bool:
         return offset in self.ends
 
-    def flush(self, done: Flushed) -> None:
+    def flush(self, done: OnFlushed) -> None:
         loop = asyncio.get_running_loop()
         if self.broken is not None:
             loop.call_soon(done, self.broken)
@@ -166,7 +166,7 @@ class DrivenNode:
         self.machine = Machine()
         voters = VoterSet(tuple(Voter(node_id=NodeId(number)) for number in range(1, size + 1)))
         config = RaftConfig(me=NodeId(1), directory_id=DirectoryId(UUID(int=1)), voters=voters)
-        moment = Moment(now_ms=1_000, draw=0.0)
+        moment = Moment(now_ms=1_000, random=0.0)
         state = restore(config, SavedState(), EpochChain(), (), moment)
         self.driver = QuorumDriver(
             state,
@@ -297,7 +297,7 @@ async def test_a_due_timer_is_handled_before_queued_events() -> None:
         await asyncio.sleep(0)
         world.clock.now_ms += 10_000
         await world.until(lambda: bool(world.peers.sent))
-        assert sum(task.done() for task in asked) < STEPS_PER_TURN
+        assert sum(task.done() for task in asked) < STEPS_PER_YIELD
         answers = await asyncio.gather(*asked, return_exceptions=True)
         assert all(isinstance(answer, NotControllerError) for answer in answers)
 

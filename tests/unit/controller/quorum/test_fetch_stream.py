@@ -52,16 +52,16 @@ class StreamServer:
     def validate(self, request: pb.FetchRequest) -> object:
         return (SimpleNamespace(node_id=TWO), request) if self.wrong is None else self.wrong
 
-    def refused(self, error: Any) -> pb.FetchResponse:
+    def error_response(self, error: Any) -> pb.FetchResponse:
         return pb.FetchResponse(error=error)
 
     def add_leader_endpoint(self, answer: pb.FetchResponse) -> None:
         answer.leader_endpoint.host = "there"
 
-    def follows_closely(self, request: pb.FetchRequest) -> bool:
+    def is_nearly_caught_up(self, request: pb.FetchRequest) -> bool:
         return True
 
-    async def observe(self, request: pb.FetchRequest) -> pb.FetchResponse:
+    async def serve_observer(self, request: pb.FetchRequest) -> pb.FetchResponse:
         return pb.FetchResponse(high_watermark=8)
 
     # ── The driver ──

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from controller.quorum.disk.known_voters import peers_of
+from controller.quorum.disk.known_voters import has_peers_check
 from controller.quorum.disk.startup_recovery import open_disk
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, SaveQuorumState
@@ -22,7 +22,7 @@ from klamm.storage.log_config import OnCorruption
 from klamm.storage.records import NewRecord
 from tests.unit.controller.quorum.flushes import flushed
 
-OTHERS = peers_of(NodeId(1), configured=True)
+OTHERS = has_peers_check(NodeId(1), configured=True)
 CONFIG = LogConfig(segment_bytes=300, on_corruption=OnCorruption.REFUSE)
 PLENTY = 1 << 20
 

@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 
 from controller.quorum.disk.flusher import Flusher
-from controller.quorum.driver_interfaces import Flushed, Store
+from controller.quorum.driver_interfaces import OnFlushed, Store
 from controller.raft.events import LogFlushed
 from klamm.common.errors import StorageError, UnflushedError
 from klamm.common.ids import Offset
@@ -17,9 +17,9 @@ class FakeStore:
     """A store whose fsyncs end when the test says so."""
 
     def __init__(self) -> None:
-        self.under_way: list[Flushed] = []
+        self.under_way: list[OnFlushed] = []
 
-    def flush(self, done: Flushed) -> None:
+    def flush(self, done: OnFlushed) -> None:
         self.under_way.append(done)
 
     def end(self, outcome: Offset | BaseException) -> None:
@@ -124,7 +124,7 @@ async def test_an_append_that_fails_during_an_fsync_is_reported(
     world.flusher.sync()
     world.flusher.sync()
 
-    def flush(done: Flushed) -> None:
+    def flush(done: OnFlushed) -> None:
         raise error
 
     error = StorageError("cannot append")

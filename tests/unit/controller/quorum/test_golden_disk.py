@@ -13,9 +13,9 @@ from uuid import UUID
 
 import pytest
 
-from controller.quorum.control_records import build_control_batch, snapshot_pieces
+from controller.quorum.control_records import build_control_batch, encode_snapshot
 from controller.quorum.disk.bounds import QUORUM_BOUNDS, Bounds
-from controller.quorum.disk.known_voters import peers_of
+from controller.quorum.disk.known_voters import has_peers_check
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state
 from controller.quorum.disk.startup_recovery import METADATA_LOG
 from controller.quorum.disk.store import LogStore
@@ -259,7 +259,7 @@ def segment() -> Iterator[bytes]:
 def directory() -> dict[Path, bytes]:
     """A directory as this version writes it."""
     middle = history().middle
-    pieces = snapshot_pieces(
+    pieces = encode_snapshot(
         middle, VOTERS, last_timestamp_ms=TIMESTAMP_MS, timestamp_ms=TIMESTAMP_MS
     )
     meta = MetaProperties(cluster_id=CLUSTER, node_id=NODE, directory_id=DISK)
@@ -291,7 +291,7 @@ async def test_the_directory_can_be_read(tmp_path: Path) -> None:
         disk,
         SystemClock(),
         LogConfig(on_corruption=OnCorruption.REFUSE),
-        has_peers=peers_of(NODE, configured=True),
+        has_peers=has_peers_check(NODE, configured=True),
     )
     try:
         assert store.notices == ()

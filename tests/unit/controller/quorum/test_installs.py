@@ -171,7 +171,7 @@ async def test_the_loss_of_an_installed_snapshot_is_noticed(
     store = opened(files)
     await download(store, NEWER)
     await store.install(NEWER)
-    keeping = asyncio.create_task(store.keep_bounds())
+    keeping = asyncio.create_task(store.keep_bounds_updated())
     async with asyncio.timeout(DEADLINE_S):
         while (known := read_bounds(files, ROOT)) is None or known.end_offset < NEWER.offset:
             await asyncio.sleep(0.001)

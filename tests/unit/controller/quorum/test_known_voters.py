@@ -6,7 +6,12 @@ import pytest
 
 from controller.quorum.control_records import build_control_batch
 from controller.quorum.disk.bounds import Bounds
-from controller.quorum.disk.known_voters import latest_voters, no_peers, peers_of, voter_if_named
+from controller.quorum.disk.known_voters import (
+    has_peers_check,
+    is_voter_check,
+    latest_voters,
+    no_peers,
+)
 from controller.quorum.disk.quorum_state import format_state
 from controller.quorum.disk.startup_recovery import RecoveredDisk, open_disk
 from controller.raft.effects import AppendVoters
@@ -105,7 +110,7 @@ def test_voters_are_found_in_spite_of_damage() -> None:
 
 
 def opened(files: SimFiles, *, configured: bool) -> RecoveredDisk:
-    return open_disk(files, ROOT, SMALL, has_peers=peers_of(ME, configured=configured))
+    return open_disk(files, ROOT, SMALL, has_peers=has_peers_check(ME, configured=configured))
 
 
 @pytest.mark.parametrize("configured", [False, True], ids=["alone by file", "many by file"])
@@ -121,8 +126,8 @@ def test_voters_in_the_log_count_more_than_configured_ones(configured: bool) -> 
 
 def test_configured_voters_count_if_the_disk_names_none() -> None:
     files = disk()
-    assert peers_of(ME, configured=True)(latest(files))
-    assert not peers_of(ME, configured=False)(latest(files))
+    assert has_peers_check(ME, configured=True)(latest(files))
+    assert not has_peers_check(ME, configured=False)(latest(files))
     assert not no_peers(BOTH)
 
 
@@ -148,4 +153,4 @@ def mine(directory_id: DirectoryId | None) -> VoterSet:
 def test_whether_this_disk_votes_depends_on_the_log_first(
     known: VoterSet | None, configured: VoterSet, votes: bool
 ) -> None:
-    assert voter_if_named(ReplicaKey(node_id=ME, directory_id=MINE), configured)(known) is votes
+    assert is_voter_check(ReplicaKey(node_id=ME, directory_id=MINE), configured)(known) is votes

@@ -3,7 +3,7 @@
 import pytest
 
 from controller.quorum.wire import observers
-from controller.quorum.wire.observers import FORGOTTEN_AFTER_MS, Observers
+from controller.quorum.wire.observers import OBSERVER_EXPIRY_MS, Observers
 from controller.raft.voters import ReplicaKey
 from klamm.common.ids import NO_NODE, NodeId, Offset
 from tests.clock import FakeClock
@@ -36,7 +36,7 @@ def test_observers_that_do_not_fetch_are_forgotten(
     seen = Observers(clock)
     seen.update(key(7), Offset(9), HIGH_WATERMARK)
     monkeypatch.setattr(clock, "wall_ms", lambda: clock.now_ms - set_back_ms)
-    clock.now_ms += FORGOTTEN_AFTER_MS
+    clock.now_ms += OBSERVER_EXPIRY_MS
     assert [observer.key for observer in seen.list()] == [key(7)]
     clock.now_ms += 1
     assert seen.list() == ()

@@ -70,7 +70,7 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def without_holds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Snapshots may be deleted during a download."""
-    monkeypatch.setattr(downloads, "HELD_AFTER_CHUNK_MS", 0)
+    monkeypatch.setattr(downloads, "HOLD_MS", 0)
 
 
 @pytest.mark.usefixtures("without_holds")

@@ -7,7 +7,7 @@ import pytest
 from controller.quorum.disk.reserved_space import (
     CHECK_BYTES,
     RESERVE_BYTES_MAX,
-    RESERVE_SHARE,
+    RESERVE_DIVISOR,
     ReservedSpace,
 )
 from klamm.common.errors import NoSpaceError
@@ -42,7 +42,7 @@ def spare(room: ReservedSpace, batch_bytes: int, files: SimFiles) -> int:
 @pytest.mark.parametrize("capacity", [1 << 20, 20 << 20])
 def test_a_part_of_the_disk_is_left_free(capacity: int) -> None:
     files, snapshots = disk(capacity)
-    reserve = min(RESERVE_BYTES_MAX, capacity // RESERVE_SHARE)
+    reserve = min(RESERVE_BYTES_MAX, capacity // RESERVE_DIVISOR)
     batch_bytes = CHECK_BYTES // 7
     taken = spare(ReservedSpace(files, DIRECTORY, snapshots), batch_bytes, files)
     assert capacity - reserve - batch_bytes < taken <= capacity - reserve
@@ -56,7 +56,7 @@ def test_the_space_for_the_next_snapshot_is_left_free_too() -> None:
     part.finish()
     taken = spare(ReservedSpace(files, DIRECTORY, snapshots), 1_000, files)
     left = capacity - taken - SNAPSHOT_BYTES
-    assert left >= capacity // RESERVE_SHARE + SNAPSHOT_BYTES * 5 // 4
+    assert left >= capacity // RESERVE_DIVISOR + SNAPSHOT_BYTES * 5 // 4
 
 
 def test_deleted_files_make_space_at_once() -> None:

@@ -152,7 +152,7 @@ async def test_an_observer_gets_several_commits_in_one_response(
             await close.write(observing(end, epoch, wait_ms=1))
             told = asyncio.ensure_future(close.read())
             end = await group.write(active, b"b")
-            monkeypatch.setattr(service, "CLOSE_BEHIND_RECORDS", 0)
+            monkeypatch.setattr(service, "CAUGHT_UP_LAG_MAX", 0)
             assert (await fetch(behind, observing())).high_watermark == end, (
                 "an observer that is behind must get a response at once"
             )

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from controller.quorum.disk.known_voters import peers_of
+from controller.quorum.disk.known_voters import has_peers_check
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, SaveQuorumState
 from klamm.common.clock import SystemClock
@@ -37,7 +37,7 @@ async def test_lookups_that_take_long_do_not_block_the_log(
         tmp_path,
         SystemClock(),
         LogConfig(),
-        has_peers=peers_of(NodeId(1), configured=True),
+        has_peers=has_peers_check(NodeId(1), configured=True),
     )
     monkeypatch.setattr(socket, "getaddrinfo", silent)
     loop = asyncio.get_running_loop()

@@ -99,7 +99,7 @@ async def test_after_a_restart_the_state_comes_from_the_snapshot(tmp_path: Path)
         await it.write(20)
         before = it.image
     async with world(tmp_path) as it:
-        assert it.snapshots.loaded == 1
+        assert it.snapshots.loaded_count == 1
         again = it.image
         assert (again.topics, again.brokers) == (before.topics, before.brokers)
         assert (again.configs, again.features) == (before.configs, before.features)
@@ -155,7 +155,7 @@ async def test_writing_a_snapshot_pauses_often_and_keeps_its_share_of_a_busy_loo
         await sleep(0)
 
     monkeypatch.setattr(asyncio, "sleep", rest)
-    await it.snapshots._write_pieces(part, left)
+    await it.snapshots._write_batches(part, left)
     assert max(after - before for before, after in pairwise(rests)) == pieces_a_slice
     owed = [after - before for before, after in pairwise([0, *part.synced, part.position])]
     assert max(owed) <= snapshots.SYNC_BYTES
@@ -192,7 +192,7 @@ async def test_a_snapshot_gives_way_to_large_decisions(
             voter.active.metadata.loader.loaded_bytes += decision_bytes
 
     monkeypatch.setattr(asyncio, "sleep", pause)
-    await voter.snapshots._write_pieces(part, iter(pieces))
+    await voter.snapshots._write_batches(part, iter(pieces))
     assert sum(pauses_s) == pytest.approx(waited_s, abs=0.1)
     assert part.position == len(pieces) * snapshots.SYNC_BYTES
     await voter.node.close()

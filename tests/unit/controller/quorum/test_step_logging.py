@@ -16,7 +16,7 @@ from klamm.storage.epochs import EpochChain
 from tests.unit.controller.raft.voter import at, fetched, following
 from tests.unit.controller.raft.world import config
 
-NOW = Moment(now_ms=0, draw=0.5)
+NOW = Moment(now_ms=0, random=0.5)
 
 
 @pytest.mark.parametrize(

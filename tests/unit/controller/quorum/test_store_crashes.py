@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from controller.quorum.disk.known_voters import peers_of
+from controller.quorum.disk.known_voters import has_peers_check
 from controller.quorum.disk.startup_recovery import open_disk
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, SaveQuorumState
@@ -18,7 +18,7 @@ from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.controller.quorum.flushes import flushed
 from tests.unit.controller.quorum.stores import ROOT, VOTE
 
-OTHERS = peers_of(NodeId(1), configured=True)
+OTHERS = has_peers_check(NodeId(1), configured=True)
 CONFIG = LogConfig(segment_bytes=300)
 """Each segment has a few batches."""
 

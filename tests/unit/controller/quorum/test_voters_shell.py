@@ -120,7 +120,7 @@ async def test_a_voter_that_has_just_died_does_not_count_for_the_new_set(
         removal = RemoveVoter(key=ReplicaKey(node_id=healthy.node_id))
         reason = f"controller {dead.node_id} has not been heard since the request"
         with monkeypatch.context() as patch:
-            patch.setattr("controller.active.voter_changes.ROLL_CALL_MS", NOT_LONG_MS)
+            patch.setattr("controller.active.voter_changes.LIVENESS_CHECK_MS", NOT_LONG_MS)
             assert reason in (await changes(active).dry_run(removal)).refusal
             with pytest.raises(ApiError, match=reason) as caught:
                 await changes(active).change(removal, LONG_MS)
@@ -241,10 +241,10 @@ async def test_an_incomplete_replacement_is_reported(
         asked = ReplaceVoter(voter=await on_new_disk(group, victim))
         really = active.node.change_voters
 
-        async def only_removed(change: VoterChange, roll_call: int | None) -> Offset:
+        async def only_removed(change: VoterChange, liveness_round: int | None) -> Offset:
             if isinstance(change, AddVoter):
                 raise VotersUnchangedError(ChangeRefusal.UNHEALTHY, "it has not been heard")
-            return await really(change, roll_call)
+            return await really(change, liveness_round)
 
         monkeypatch.setattr(active.node, "change_voters", only_removed)
         with pytest.raises(CommitUnknownError, match="The old disk was removed") as caught:

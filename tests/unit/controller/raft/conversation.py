@@ -70,7 +70,7 @@ def _role(state: RaftState) -> str:
     match state.role:
         case Follower(leader=leader, lost=lost):
             return f"follower of {leader}{', lost' if lost else ''} ({state.epoch})"
-        case Candidate(over=True):
+        case Candidate(has_lost=True):
             return f"candidate, lost ({state.epoch})"
     return f"{state.role_name} ({state.epoch})"
 

@@ -112,12 +112,12 @@ def test_the_first_start_succeeds_in_spite_of_crashes(seed: int) -> None:
 
 
 def new_voter() -> RaftState:
-    moment = Moment(now_ms=0, draw=0.5)
+    moment = Moment(now_ms=0, random=0.5)
     return restore(config(1), SavedState(), EpochChain(), (), moment, recovery_reason="new")
 
 
 def asked(state: RaftState) -> tuple[RaftState, tuple[VoteRequest, ...]]:
-    moment = Moment(now_ms=state.next_deadline_ms, draw=0.5)
+    moment = Moment(now_ms=state.next_deadline_ms, random=0.5)
     state, effects = step(state, TimePassed(), moment)
     sent = [effect.request for effect in effects if isinstance(effect, SendRequest)]
     return state, tuple(request for request in sent if isinstance(request, VoteRequest))
@@ -131,7 +131,7 @@ def told(state: RaftState, sender: NodeId, *, empty: bool, disk: int | None = No
         directory_id=DirectoryId(UUID(int=disk or sender)),
         log_is_empty=empty,
     )
-    moment = Moment(now_ms=10, draw=0.5)
+    moment = Moment(now_ms=10, random=0.5)
     return step(state, ResponseReceived(sender, request, response), moment)[0]
 
 
@@ -161,13 +161,13 @@ def test_only_a_disk_whose_response_would_count_is_asked_again_soon(
     state, _ = asked(new_voter())
     state = told(state, THREE, empty=False, disk=known_disk)
     request = VoteRequest(epoch=Epoch(0), log_end=EMPTY, pre_vote=True)
-    prompted, _ = step(state, RequestReceived(5, key(3), request), Moment(now_ms=20, draw=0.5))
+    prompted, _ = step(state, RequestReceived(5, key(3), request), Moment(now_ms=20, random=0.5))
     assert (prompted.next_deadline_ms < state.next_deadline_ms) is asks_soon
 
 
 def test_a_new_voter_grants_no_vote_before_that() -> None:
     request = RequestReceived(5, key(2), VoteRequest(epoch=Epoch(1), log_end=EMPTY))
-    moment = Moment(now_ms=10, draw=0.5)
+    moment = Moment(now_ms=10, random=0.5)
     for state, granted in (
         (new_voter(), False),
         (told(told(new_voter(), TWO, empty=True), THREE, empty=True), True),
@@ -179,7 +179,7 @@ def test_a_new_voter_grants_no_vote_before_that() -> None:
 
 
 def test_responses_say_whether_the_log_is_empty() -> None:
-    moment = Moment(now_ms=0, draw=0.5)
+    moment = Moment(now_ms=0, random=0.5)
     log = EpochChain().append(Epoch(1), 3)
     state = restore(config(1), SavedState(epoch=Epoch(1)), log, (), moment)
     end = OffsetAndEpoch(epoch=Epoch(1), offset=Offset(3))

@@ -42,7 +42,7 @@ def test_a_follower_with_a_full_disk_fetches_again_later() -> None:
     assert isinstance(role, Follower)
     assert not role.lost
     assert NOW.now_ms + 200 < role.retry_ms < role.deadline_ms
-    _, (asked,) = step(state, TimePassed(), Moment(now_ms=role.retry_ms, draw=0.5))
+    _, (asked,) = step(state, TimePassed(), Moment(now_ms=role.retry_ms, random=0.5))
     assert isinstance(asked, SendRequest)
     assert isinstance(asked.request, FetchRequest)
 
@@ -52,7 +52,7 @@ def test_a_follower_fetches_less_while_its_disk_may_be_full() -> None:
     state, _ = step(voter(FOLLOWER), DiskFull(), NOW)
     usual = state.config.fetch_bytes_max
     for after_ms, wanted in ((500, DISK_FULL_FETCH_BYTES), (DISK_FULL_MS, usual)):
-        later = Moment(now_ms=NOW.now_ms + after_ms, draw=0.5)
+        later = Moment(now_ms=NOW.now_ms + after_ms, random=0.5)
         role = state.role
         assert isinstance(role, Follower)
         due = replace(state, role=replace(role, deadline_ms=later.now_ms + 1, retry_ms=0))
@@ -83,10 +83,10 @@ def test_no_role_becomes_a_candidate_before_there_may_be_space_again(role: str) 
     assert not any(isinstance(effect, SaveQuorumState) for effect in effects)
     assert state.next_deadline_ms > NOW.now_ms
     while state.next_deadline_ms < NOW.now_ms + DISK_FULL_MS:
-        state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, draw=0.5))
+        state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, random=0.5))
         assert state.role_name != "prospective"
     for _ in range(20):
-        state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, draw=0.5))
+        state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, random=0.5))
         if state.role_name == "prospective":
             return
     pytest.fail("it never stood again")
@@ -97,8 +97,8 @@ def test_a_single_voter_becomes_a_candidate_again_when_there_may_be_space() -> N
     alone = restore(config(1, size=1), SavedState(), EpochChain(), (), NOW)
     state, _ = step(alone, DiskFull(), NOW)
     while state.next_deadline_ms < NOW.now_ms + DISK_FULL_MS:
-        state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, draw=0.5))
+        state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, random=0.5))
         assert state.role_name == "unattached"
     assert state.next_deadline_ms == NOW.now_ms + DISK_FULL_MS
-    state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, draw=0.5))
+    state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, random=0.5))
     assert state.role_name == "leader"

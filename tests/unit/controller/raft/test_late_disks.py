@@ -115,7 +115,7 @@ def test_a_disk_named_by_an_uncommitted_record_counts_only_if_it_does_not_recove
         flushed=Offset(2),
     )
     assert isinstance(state.role, Leader)
-    begun = replace(state.role, epoch_start=Offset(0), first_end=Offset(2), claimed=False)
+    begun = replace(state.role, epoch_start=Offset(0), first_batch_end=Offset(2), claimed=False)
     state = replace(state, role=begun)
     assert not commits(fetched(state, 2, recovering=True)[1])
     assert commits(fetched(state, 2)[1]) == [2]
@@ -245,7 +245,7 @@ def test_a_voter_that_starts_late_and_is_wiped_causes_no_second_history(seed: in
 def _unnamed_disks_count() -> list[Patch]:
     return [
         (RaftState, "vote_counts", lambda self, node_id: self.voters.find(node_id) is not None),
-        (RaftState, "was_named", lambda *_: True),
+        (RaftState, "is_disk_trusted", lambda *_: True),
         (membership, "record_disk", lambda now, *_: (now, ())),
     ]
 

@@ -74,7 +74,7 @@ def test_a_recovering_voter_grants_no_vote(role: Role, pre_vote: bool) -> None:
 @pytest.mark.parametrize("role", [UNATTACHED, LOST, RESIGNED])
 def test_a_recovering_voter_never_becomes_a_candidate(role: Role) -> None:
     state = recovering(role)
-    moment = Moment(now_ms=state.next_deadline_ms, draw=0.5)
+    moment = Moment(now_ms=state.next_deadline_ms, random=0.5)
     state, effects = step(state, TimePassed(), moment)
     assert state.epoch == EPOCH
     assert all(isinstance(effect.request, FetchRequest) for effect in effects if is_request(effect))
@@ -107,7 +107,7 @@ def test_recovery_ends_with_all_records_that_the_leader_had_and_a_commit_of_its_
     saved = SavedState(epoch=EPOCH, leader=TWO)
     log = voter(UNATTACHED).log
     state = restore(config(1), saved, log, (), NOW, recovery_reason="cut")
-    state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, draw=0.5))
+    state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, random=0.5))
 
     one = FetchedBatch(base_offset=Offset(5), epoch=EPOCH, count=1)
     state = fetched(state, batches=(one,), high_watermark=Offset(5), log_end_offset=Offset(8))
@@ -192,7 +192,7 @@ def test_a_leader_does_not_name_a_recovering_voter_as_first_successor() -> None:
     assert isinstance(state.role, Leader)
     assert [progress.recovering for progress in state.role.progress] == [True, False]
     far = state.next_deadline_ms + 1_000_000
-    _, effects = step(state, TimePassed(), Moment(now_ms=far, draw=0.5))
+    _, effects = step(state, TimePassed(), Moment(now_ms=far, random=0.5))
     (first, *_) = (effect for effect in effects if isinstance(effect, SendRequest))
     assert isinstance(first.request, EndQuorumEpochRequest)
     assert first.request.successors == (3, 2)

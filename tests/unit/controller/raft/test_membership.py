@@ -36,7 +36,7 @@ from controller.raft.state import (
     Leader,
     RaftState,
     Resigned,
-    quorum_until_ms,
+    check_quorum_deadline_ms,
 )
 from controller.raft.step import step
 from controller.raft.voters import (
@@ -132,7 +132,7 @@ def test_a_caught_up_learner_becomes_a_voter() -> None:
                 voter_history=((Offset(1), voters(1)), (Offset(6), voters(1, 2))),
             ),
             ADD_4,
-            ChangeRefusal.CHANGE_UNDER_WAY,
+            ChangeRefusal.CHANGE_IN_PROGRESS,
             id="an addition is not committed",
         ),
         pytest.param(
@@ -179,7 +179,7 @@ def test_a_caught_up_learner_becomes_a_voter() -> None:
                 voter_history=((Offset(1), voters(1, 2)), (Offset(6), voters(1, 2, 3))),
             ),
             RemoveVoter(key=key(2)),
-            ChangeRefusal.CHANGE_UNDER_WAY,
+            ChangeRefusal.CHANGE_IN_PROGRESS,
             id="a removal is not committed",
         ),
         pytest.param(
@@ -278,7 +278,7 @@ def test_a_removed_leader_looks_for_the_next_leader_and_is_no_candidate() -> Non
     assert soon_ms - NOW.now_ms <= state.config.election_timeout_ms // 2, (
         "it must look for a new leader soon, because nobody informs it"
     )
-    state, effects = step(state, TimePassed(), Moment(now_ms=soon_ms, draw=0.5))
+    state, effects = step(state, TimePassed(), Moment(now_ms=soon_ms, random=0.5))
     (asked,) = effects
     assert isinstance(asked, SendRequest)
     assert isinstance(asked.request, FetchRequest)
@@ -297,7 +297,7 @@ def test_a_node_without_known_voters_asks_its_bootstrap_servers() -> None:
     state = voter(UNATTACHED)
     nobody = replace(state.config, voters=VoterSet(()), bootstrap=(NodeId(-2),), me=FOUR)
     state = replace(state, config=nobody, voter_history=((Offset(-1), VoterSet(())),))
-    state, effects = step(state, TimePassed(), Moment(now_ms=20_000, draw=0.5))
+    state, effects = step(state, TimePassed(), Moment(now_ms=20_000, random=0.5))
     (asked,) = effects
     assert isinstance(asked, SendRequest)
     assert asked.to == -2
@@ -348,8 +348,8 @@ def test_a_voter_without_leader_votes_for_a_candidate_that_it_does_not_know_as_v
 
 def test_two_disks_with_one_id_are_two_replicas() -> None:
     state = leading(1, 2, 3)
-    assert state.admits(key(3))
-    assert not state.admits(ReplicaKey(node_id=THREE, directory_id=DirectoryId(UUID(int=77))))
+    assert state.has_voter(key(3))
+    assert not state.has_voter(ReplicaKey(node_id=THREE, directory_id=DirectoryId(UUID(int=77))))
 
 
 def test_truncating_a_voters_record_restores_the_former_voters() -> None:
@@ -386,7 +386,7 @@ def test_a_leader_must_hear_from_a_majority_of_the_latest_voters() -> None:
     role = replace(state.role, progress=state.role.progress[:1])
     assert replace(smaller, role=role).next_deadline_ms < before_ms
     alone = replace(smaller, voter_history=(*state.voter_history, (Offset(2), voters(1))))
-    assert quorum_until_ms(alone, replace(role, progress=())) == NEVER_MS
+    assert check_quorum_deadline_ms(alone, replace(role, progress=())) == NEVER_MS
 
 
 def test_the_high_watermark_does_not_fall_when_a_voter_is_removed() -> None:
@@ -405,7 +405,7 @@ def test_observers_that_do_not_fetch_are_forgotten_for_new_ones() -> None:
         state, _ = fetched(state, node, 6)
     assert isinstance(state.role, Leader)
     assert len(state.role.learners) == membership.LEARNERS_MAX
-    later = Moment(now_ms=NOW.now_ms + membership.LEARNER_FORGOTTEN_MS + 1, draw=0.5)
+    later = Moment(now_ms=NOW.now_ms + membership.LEARNER_EXPIRY_MS + 1, random=0.5)
     role = membership.with_learner(state.role, key(99), lambda learner: learner, later)
     assert [learner.key for learner in role.learners] == [key(99)]
 
@@ -417,7 +417,7 @@ def test_a_removed_voter_can_lead_while_its_removal_is_not_committed() -> None:
     )
     state = replace(state, high_watermark=Offset(2))
     assert state.may_be_candidate
-    state, effects = step(state, TimePassed(), Moment(now_ms=20_000, draw=0.5))
+    state, effects = step(state, TimePassed(), Moment(now_ms=20_000, random=0.5))
     assert [effect.to for effect in effects if isinstance(effect, SendRequest)] == [TWO]
     yes = VoteResponse(
         epoch=EPOCH, leader=NodeId(-1), vote_granted=True, directory_id=key(2).directory_id

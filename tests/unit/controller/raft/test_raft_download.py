@@ -41,7 +41,7 @@ from controller.raft.messages import (
 from controller.raft.state import (
     Candidate,
     Follower,
-    HeldSnapshot,
+    LocalSnapshot,
     Prospective,
     RaftState,
     SavedState,
@@ -102,7 +102,7 @@ def chunk(
         data=b"...",
     )
     response = replace(response, **changes)
-    return step(state, ResponseReceived(TWO, request, response), Moment(now_ms=now_ms, draw=0.5))
+    return step(state, ResponseReceived(TWO, request, response), Moment(now_ms=now_ms, random=0.5))
 
 
 def test_a_follower_that_is_behind_downloads_and_installs_the_snapshot() -> None:
@@ -134,7 +134,7 @@ def test_a_follower_that_is_behind_downloads_and_installs_the_snapshot() -> None
 
 
 def test_after_a_restart_the_log_continues_at_the_snapshots_end() -> None:
-    held = (HeldSnapshot(snapshot_id=FAR, size_bytes=9),)
+    held = (LocalSnapshot(snapshot_id=FAR, size_bytes=9),)
     log = EpochChain().begin_at(FAR).append(EPOCH, 2)
     saved = SavedState(epoch=EPOCH)
     state = restore(config(1), saved, log, ((Offset(899), voter_set(2)),), NOW, snapshots=held)
@@ -187,12 +187,12 @@ def test_a_snapshot_can_be_downloaded_over_a_link_of_any_speed(bytes_per_ms: int
         if took_ms >= state.config.fetch_timeout_ms:
             failed += 1
             now_ms += state.config.fetch_timeout_ms - 1
-            state, _ = step(state, RequestFailed(TWO, request), Moment(now_ms=now_ms, draw=0.0))
+            state, _ = step(state, RequestFailed(TWO, request), Moment(now_ms=now_ms, random=0.0))
             assert isinstance(state.role, Follower)
             later_ms = now_ms + 600
             now_ms = state.role.retry_ms
             state = replace(state, role=replace(state.role, deadline_ms=later_ms))
-            state, _ = step(state, TimePassed(), Moment(now_ms=now_ms, draw=0.5))
+            state, _ = step(state, TimePassed(), Moment(now_ms=now_ms, random=0.5))
         else:
             now_ms += took_ms
             state, _ = chunk(state, length, now_ms=now_ms)
@@ -212,7 +212,7 @@ def test_the_download_continues_after_a_broken_connection() -> None:
         after, _ = step(state, lost, NOW)
         assert isinstance(after.role, Follower)
         assert after.role.fetch is None
-        again = Moment(now_ms=after.role.retry_ms, draw=0.5)
+        again = Moment(now_ms=after.role.retry_ms, random=0.5)
         after = replace(after, role=replace(after.role, deadline_ms=99_999))
         after, _ = step(after, TimePassed(), again)
         assert out(after).position == 150_000
@@ -248,7 +248,7 @@ def test_after_a_failed_download_the_follower_fetches_again(name: str) -> None:
     assert isinstance(state.role, Follower)
     assert (state.download, state.role.fetch) == (None, None)
     assert not state.role.lost
-    again = Moment(now_ms=state.role.retry_ms, draw=0.5)
+    again = Moment(now_ms=state.role.retry_ms, random=0.5)
     state, _ = step(state, TimePassed(), again)
     assert isinstance(state.role, Follower)
     assert isinstance(state.role.fetch, FetchRequest)
@@ -336,7 +336,7 @@ def test_a_follower_fetches_while_it_verifies_a_snapshot() -> None:
     """So the leader knows that it is alive. The responses do not change the download."""
     state = complete()
     assert isinstance(state.role, Follower)
-    soon = Moment(now_ms=state.role.retry_ms, draw=0.5)
+    soon = Moment(now_ms=state.role.retry_ms, random=0.5)
     assert soon.now_ms < state.role.deadline_ms
     state, effects = step(state, TimePassed(), soon)
     assert isinstance(state.role, Follower)

@@ -125,7 +125,7 @@ def test_there_are_no_candidates_after_the_last_possible_epoch(role: str) -> Non
     """All voters would refuse the next epoch."""
     state = replace(STATES[role], epoch=EPOCH_MAX)
     for _ in range(20):
-        moment = Moment(now_ms=state.next_deadline_ms, draw=0.5)
+        moment = Moment(now_ms=state.next_deadline_ms, random=0.5)
         state, effects = step(state, TimePassed(), moment)
         asked = [effect.request for effect in effects if isinstance(effect, SendRequest)]
         assert not any(isinstance(request, VoteRequest) for request in asked)

@@ -227,12 +227,12 @@ def test_the_leader_of_the_same_epoch_is_followed(role: str) -> None:
 
 
 def test_after_a_split_vote_candidates_try_again_at_different_times() -> None:
-    """`Moment.draw` is the random number of a step."""
+    """`Moment.random` is the random number of a step."""
     split, _ = answered(voter(CANDIDATE), 2, granted=False)
     asking, _ = step(split, TimePassed(), later(CANDIDATE.deadline_ms))
     assert isinstance(asking.role, Prospective)
-    early, _ = answered(asking, 2, granted=True, pre_vote=True, moment=replace(NOW, draw=0.1))
-    late, _ = answered(asking, 2, granted=True, pre_vote=True, moment=replace(NOW, draw=0.9))
+    early, _ = answered(asking, 2, granted=True, pre_vote=True, moment=replace(NOW, random=0.1))
+    late, _ = answered(asking, 2, granted=True, pre_vote=True, moment=replace(NOW, random=0.9))
     assert early.epoch == late.epoch == EPOCH + 1
     assert early.next_deadline_ms < late.next_deadline_ms
 
@@ -471,8 +471,8 @@ def test_a_read_is_answered_when_a_majority_has_confirmed_its_round() -> None:
 def test_a_leader_without_fetches_from_a_majority_resigns() -> None:
     """So its clients look for the new leader (dissertation, section 6.2)."""
     state = leader()
-    silent = Moment(now_ms=9_900 + 900, draw=0.5)
-    almost, _ = step(state, TimePassed(), Moment(now_ms=silent.now_ms - 1, draw=0.5))
+    silent = Moment(now_ms=9_900 + 900, random=0.5)
+    almost, _ = step(state, TimePassed(), Moment(now_ms=silent.now_ms - 1, random=0.5))
     assert isinstance(almost.role, Leader)
     state, _ = step(state, TimePassed(), silent)
     assert isinstance(state.role, Resigned)

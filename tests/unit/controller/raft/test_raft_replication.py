@@ -68,14 +68,14 @@ def test_a_follower_never_truncates_committed_records() -> None:
     assert isinstance(state.role, Follower)
     assert state.role.lost
     assert state.refused_truncation == at(3, 1)
-    moment = Moment(now_ms=state.next_deadline_ms, draw=0.5)
+    moment = Moment(now_ms=state.next_deadline_ms, random=0.5)
     state, effects = step(state, TimePassed(), moment)
     while isinstance(state.role, Follower):
         (asked,) = effects
         assert isinstance(asked, SendRequest)
         answer = FetchResponse(epoch=EPOCH, leader=TWO, diverging=at(3, 1))
         state, effects = step(state, ResponseReceived(TWO, asked.request, answer), moment)
-        moment = Moment(now_ms=state.next_deadline_ms, draw=0.5)
+        moment = Moment(now_ms=state.next_deadline_ms, random=0.5)
         state, effects = step(state, TimePassed(), moment)
     assert isinstance(state.role, Prospective), (
         "a voter with committed records must be able to become a candidate"
@@ -87,7 +87,7 @@ def test_a_leader_is_followed_again_after_a_refused_truncation() -> None:
     state, _ = fetched(state, diverging=at(3, 1))
     assert isinstance(state.role, Follower)
     state = replace(state, role=replace(state.role, deadline_ms=state.role.retry_ms + 1))
-    state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, draw=0.5))
+    state, _ = step(state, TimePassed(), Moment(now_ms=state.next_deadline_ms, random=0.5))
     state, effects = fetched(state, batches=(batch(5, 5, 2),), high_watermark=5)
     assert [type(effect) for effect in effects] == [AppendFetched]
     assert state.refused_truncation is None
@@ -157,7 +157,7 @@ def test_a_fetch_waits_for_new_records_until_its_deadline() -> None:
     state, effects = ask(leader(), 2, fetch(at(6, 5), high_watermark=6))
     assert not effects
     assert state.next_deadline_ms <= NOW.now_ms + 500
-    _, effects = step(state, TimePassed(), Moment(now_ms=NOW.now_ms + 500, draw=0.5))
+    _, effects = step(state, TimePassed(), Moment(now_ms=NOW.now_ms + 500, random=0.5))
     assert isinstance(effects[0], SendResponse)
 
 

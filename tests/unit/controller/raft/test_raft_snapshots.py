@@ -33,7 +33,7 @@ from controller.raft.state import (
     Leader,
     RaftState,
     Resigned,
-    quorum_until_ms,
+    check_quorum_deadline_ms,
 )
 from controller.raft.step import step
 from controller.raft.voters import BOOTSTRAP, VoterHistory, start_at, voters_at
@@ -227,10 +227,10 @@ def test_requests_for_chunks_keep_the_leader_in_office(stranger: bool) -> None:
     """A majority may be downloading snapshots."""
     state = trimmed(FIVE_THREE)
     assert isinstance(state.role, Leader)
-    until_ms = quorum_until_ms(state, state.role)
-    later = Moment(now_ms=until_ms - 1, draw=0.5)
+    until_ms = check_quorum_deadline_ms(state, state.role)
+    later = Moment(now_ms=until_ms - 1, random=0.5)
     sender = replace(key(TWO), directory_id=key(9).directory_id) if stranger else key(TWO)
     state = state.with_known_disk(key(TWO))
     state, _ = step(state, RequestReceived(1, sender, chunk_request()), later)
-    state, _ = step(state, TimePassed(), Moment(now_ms=until_ms, draw=0.5))
+    state, _ = step(state, TimePassed(), Moment(now_ms=until_ms, random=0.5))
     assert isinstance(state.role, Resigned if stranger else Leader)

@@ -40,7 +40,7 @@ def test_a_lost_election_is_followed_by_the_next_one_soon() -> None:
         state, effects = step(state, RequestFailed(peer, request), NOW)
         assert effects == ()
     assert isinstance(state.role, Candidate)
-    assert state.role.over
+    assert state.role.has_lost
     assert state.next_deadline_ms <= NOW.now_ms + 60
     # A late vote counts, because it is of this epoch.
     response = VoteResponse(

@@ -39,13 +39,13 @@ def later(state: RaftState, ms: int, silent: int = -1) -> tuple[RaftState, tuple
     role = state.role
     assert isinstance(role, Leader)
     heard = tuple(
-        replace(progress, fetched_ms=now_ms, begin_ms=now_ms + 900)
+        replace(progress, fetched_ms=now_ms, begin_epoch_due_ms=now_ms + 900)
         if progress.node_id != silent
         else progress
         for progress in role.progress
     )
     state = replace(state, role=replace(role, progress=heard))
-    return step(state, TimePassed(), Moment(now_ms=now_ms, draw=0.5))
+    return step(state, TimePassed(), Moment(now_ms=now_ms, random=0.5))
 
 
 def test_a_leader_with_a_blocked_disk_resigns_if_the_others_can_commit() -> None:
@@ -62,12 +62,12 @@ def test_a_leader_with_a_blocked_disk_resigns_if_the_others_can_commit() -> None
     assert all(isinstance(effect.request, EndQuorumEpochRequest) for effect in ended)
 
     # It becomes a candidate only when its disk has everything.
-    moment = Moment(now_ms=state.next_deadline_ms + 2_000, draw=0.5)
+    moment = Moment(now_ms=state.next_deadline_ms + 2_000, random=0.5)
     state, effects = step(state, TimePassed(), moment)
     assert isinstance(state.role, Resigned)
     assert {effect.to for effect in effects if isinstance(effect, SendRequest)} == {2, 3}
     state, _ = step(state, LogFlushed(Offset(7), 0), moment)
-    state, _ = step(state, TimePassed(), Moment(now_ms=moment.now_ms + 2_000, draw=0.5))
+    state, _ = step(state, TimePassed(), Moment(now_ms=moment.now_ms + 2_000, random=0.5))
     assert state.role_name == "prospective"
 
 
@@ -95,7 +95,7 @@ def test_a_leader_stays_if_one_follower_is_down_and_the_other_is_slow() -> None:
 
 def test_a_leader_with_a_slow_disk_stays_as_long_as_fsyncs_end() -> None:
     state = fetched(fetched(proposed(proposed(leader())), 2, 8), 3, 8)
-    moment = Moment(now_ms=NOW.now_ms + 500, draw=0.5)
+    moment = Moment(now_ms=NOW.now_ms + 500, random=0.5)
     state, _ = step(state, LogFlushed(Offset(7), 0), moment)
     assert due_ms(state) == moment.now_ms + TIMEOUT_MS
     state, _ = step(state, LogFlushed(Offset(8), 0), moment)
@@ -105,7 +105,7 @@ def test_a_leader_with_a_slow_disk_stays_as_long_as_fsyncs_end() -> None:
 def test_the_timeout_does_not_begin_again_with_each_append() -> None:
     state = proposed(leader())
     due = due_ms(state)
-    moment = Moment(now_ms=NOW.now_ms + 300, draw=0.5)
+    moment = Moment(now_ms=NOW.now_ms + 300, random=0.5)
     event = ProposalMade(call=1, epoch=EPOCH, base_offset=Offset(7), count=1, records=("y",))
     state, _ = step(state, event, moment)
     assert due_ms(state) == due

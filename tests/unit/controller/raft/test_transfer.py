@@ -212,7 +212,7 @@ def test_a_transfer_to_a_target_that_is_down_or_far_behind_delays_no_write() -> 
     assert effects == (refused(TransferRefusal.LAGGING),)
     assert is_taking_proposals(state)
     # TWO and the leader are a majority. THREE last fetched a fetch timeout ago.
-    later = Moment(now_ms=NOW.now_ms + 601, draw=0.5)
+    later = Moment(now_ms=NOW.now_ms + 601, random=0.5)
     state, _ = fetched(led(), 2, 6, later)
     _, effects = asked(state, THREE, later)
     assert effects == (refused(TransferRefusal.SILENT),)
@@ -240,7 +240,7 @@ def test_a_recovering_voter_cannot_be_the_target() -> None:
 def test_a_second_transfer_is_refused_while_the_first_is_in_progress() -> None:
     state, _ = asked(proposed(led())[0], THREE)
     state, effects = step(state, TransferRequested(10, EPOCH, TWO), NOW)
-    assert effects == (RefuseTransfer(10, TransferRefusal.UNDER_WAY),)
+    assert effects == (RefuseTransfer(10, TransferRefusal.IN_PROGRESS),)
     state, _ = step(state, LogFlushed(Offset(7), 0), NOW)
     _, effects = fetched(state, 3, 7)
     assert effects[-1] == HandOver(CALL, THREE)
@@ -248,9 +248,9 @@ def test_a_second_transfer_is_refused_while_the_first_is_in_progress() -> None:
 
 def test_a_transfer_to_a_slow_target_fails_and_writes_continue() -> None:
     state, _ = asked(proposed(led())[0], THREE)
-    due = Moment(now_ms=NOW.now_ms + state.config.election_timeout_ms, draw=0.5)
+    due = Moment(now_ms=NOW.now_ms + state.config.election_timeout_ms, random=0.5)
     assert state.next_deadline_ms <= due.now_ms
-    early = Moment(now_ms=due.now_ms - 1, draw=0.5)
+    early = Moment(now_ms=due.now_ms - 1, random=0.5)
     state, _ = step(state, TimePassed(), early)
     assert not is_taking_proposals(state)
     state, effects = step(state, TimePassed(), due)

@@ -193,7 +193,7 @@ def test_election_timeouts_are_random(
     timeout_ms = config(1).election_timeout_ms
     waits_ms = []
     for draw in (0.0, 0.25, 0.5, 0.999):
-        role = what(Moment(now_ms=NOW.now_ms, draw=draw)).role
+        role = what(Moment(now_ms=NOW.now_ms, random=draw)).role
         assert isinstance(role, Unattached | Candidate | Resigned)
         waits_ms.append(role.deadline_ms - NOW.now_ms)
     assert waits_ms[0] == timeout_ms

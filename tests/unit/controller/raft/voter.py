@@ -51,7 +51,7 @@ EPOCH = Epoch(5)
 ME = NodeId(1)
 TWO = NodeId(2)
 THREE = NodeId(3)
-NOW = Moment(now_ms=10_000, draw=0.5)
+NOW = Moment(now_ms=10_000, random=0.5)
 
 UNATTACHED = Unattached(deadline_ms=10_100)
 FOLLOWER = Follower(leader=TWO, deadline_ms=10_600)
@@ -90,10 +90,11 @@ def leader(*, committed: int = 6) -> RaftState:
     leadership when that is committed."""
     log = LOG.append(EPOCH, 1)
     progress = tuple(
-        Progress(node_id=node_id, fetched_ms=9_900, begin_ms=10_200) for node_id in (TWO, THREE)
+        Progress(node_id=node_id, fetched_ms=9_900, begin_epoch_due_ms=10_200)
+        for node_id in (TWO, THREE)
     )
     role = Leader(
-        epoch_start=Offset(5), first_end=Offset(6), progress=progress, claimed=committed >= 6
+        epoch_start=Offset(5), first_batch_end=Offset(6), progress=progress, claimed=committed >= 6
     )
     state = voter(role, log=log)
     return replace(state, high_watermark=Offset(committed), flushed=log.end_offset)
@@ -117,7 +118,7 @@ def is_granted(effects: Effects) -> bool:
 
 
 def later(now_ms: int) -> Moment:
-    return Moment(now_ms=now_ms, draw=NOW.draw)
+    return Moment(now_ms=now_ms, random=NOW.random)
 
 
 def prospective(node: int = 1) -> RaftState:

@@ -31,7 +31,7 @@ def progress(node: int, end: int = 6, *, fetched_ms: int = 9_900) -> Progress:
         end_offset=Offset(end),
         fetched_ms=fetched_ms,
         caught_up_ms=fetched_ms if end >= 6 else -1,
-        begin_ms=10_200,
+        begin_epoch_due_ms=10_200,
     )
 
 

@@ -349,7 +349,7 @@ class RaftWorld:
         return self.rng.randint(0, 1) if self.rng.random() > self.loss else self.rng.randint(0, 400)
 
     def _moment(self) -> ev.Moment:
-        return ev.Moment(now_ms=self.now_ms, draw=self.rng.random())
+        return ev.Moment(now_ms=self.now_ms, random=self.rng.random())
 
     def _arm(self, node: NodeId) -> None:
         due_ms = self.states[node].next_deadline_ms

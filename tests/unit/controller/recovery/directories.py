@@ -7,9 +7,9 @@ from uuid import UUID
 from controller.quorum.control_records import (
     build_snapshot_footer,
     build_snapshot_header,
-    snapshot_pieces,
+    encode_snapshot,
 )
-from controller.quorum.disk.known_voters import no_peers, peers_of
+from controller.quorum.disk.known_voters import has_peers_check, no_peers
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, AppendVoters, SaveQuorumState
 from controller.raft.voters import Voter, VoterSet
@@ -77,7 +77,7 @@ async def node(
     write_atomically(files, where / META_PROPERTIES, meta.encode())
     if snapshot is not None:
         await _install(files, where, snapshot)
-    peers = peers_of(NodeId(id_), configured=True)
+    peers = has_peers_check(NodeId(id_), configured=True)
     store = LogStore.open(files, where, FakeClock(), LogConfig(), has_peers=peers)
     first = Epoch(epochs[0][0])
     await store.save(SaveQuorumState(epoch=first, voted_for=None, leader=NO_NODE))
@@ -104,7 +104,7 @@ async def _install(files: Files, where: Path, end: OffsetAndEpoch) -> None:
     await store.save(SaveQuorumState(epoch=end.epoch, voted_for=None, leader=NO_NODE))
     part = store.snapshots.create(end)
     image = replace(EMPTY, provenance=end)
-    for data, _ in snapshot_pieces(image, VOTERS, last_timestamp_ms=0, timestamp_ms=0):
+    for data, _ in encode_snapshot(image, VOTERS, last_timestamp_ms=0, timestamp_ms=0):
         part.append(data)
     part.finish()
     store.close()

@@ -11,7 +11,7 @@ from uuid import UUID
 
 import pytest
 
-from controller.quorum.disk.known_voters import peers_of
+from controller.quorum.disk.known_voters import has_peers_check
 from controller.quorum.disk.store import LogStore
 from controller.recovery.__main__ import main
 from controller.recovery.inspection import _format_control, _format_record
@@ -73,7 +73,7 @@ def test_an_empty_log_is_refused(
     """An operator has named a new disk. The log of a survivor would be replaced by nothing."""
     where = three | {4: path(4, tmp_path)}
     DataDirectory.open(where[4], CLUSTER, NodeId(4)).close()
-    peers = peers_of(NodeId(4), configured=True)
+    peers = has_peers_check(NodeId(4), configured=True)
     LogStore.open(SystemFiles(), where[4], FakeClock(), LogConfig(), has_peers=peers).close()
     (segment,) = where[1].rglob("*.log")
     content = bytearray(segment.read_bytes())

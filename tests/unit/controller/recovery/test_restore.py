@@ -159,7 +159,7 @@ async def test_the_old_voters_have_no_vote_in_the_restored_cluster() -> None:
     assert loaded.log.end_offset == done.end.offset == done.backup.end.offset + OFFSET_JUMP
     assert voters.ids == (9,)
     assert {replica.node_id for replica in voters.removed} == {1, 2, 5}
-    assert voters.admits(ReplicaKey(node_id=NodeId(9), directory_id=DISKS[9]))
+    assert voters.has_voter(ReplicaKey(node_id=NodeId(9), directory_id=DISKS[9]))
 
 
 @pytest.mark.parametrize("seed", range(20))

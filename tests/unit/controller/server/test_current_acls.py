@@ -272,7 +272,7 @@ async def test_a_voter_change_behind_a_revocation_is_denied(node: Node) -> None:
     revoking = await node.propose(REVOCATION)
     append = AsyncMock()
     with caller_rights.checked_by(require_acl):
-        changing = asyncio.create_task(node.log.append_other(append, DEADLINE_MS))
+        changing = asyncio.create_task(node.log.append_between_decisions(append, DEADLINE_MS))
     await run_ready_tasks()
     assert not changing.done(), "the revocation can still be lost"
     node.quorum.commit()
@@ -297,7 +297,7 @@ async def test_a_call_is_not_denied_between_its_steps(node: Node, first_step: st
             if first_step == "decision":
                 await write()
             else:
-                await node.log.append_other(AsyncMock(return_value=0), DEADLINE_MS)
+                await node.log.append_between_decisions(AsyncMock(return_value=0), DEADLINE_MS)
             await may_continue.wait()
             await write()
 

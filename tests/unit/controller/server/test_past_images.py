@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from controller.quorum.control_records import snapshot_pieces
-from controller.raft.state import HeldSnapshot
-from controller.server.past_images import KEPT_IMAGES_MAX, PastImages
+from controller.quorum.control_records import encode_snapshot
+from controller.raft.state import LocalSnapshot
+from controller.server.past_images import CACHED_IMAGES_MAX, PastImages
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.metadata.image import EMPTY, MetadataImage
@@ -57,14 +57,14 @@ async def test_the_newest_snapshot_before_the_offset_is_used(tmp_path: Path) -> 
     image = await PastImages(quorum).at(Offset(300))
     files = SnapshotFiles(SystemFiles(), tmp_path)
     part = files.create(image.provenance)
-    for piece, _ in snapshot_pieces(image, quorum.voters, last_timestamp_ms=1, timestamp_ms=1):
+    for piece, _ in encode_snapshot(image, quorum.voters, last_timestamp_ms=1, timestamp_ms=1):
         part.append(piece)
     part.finish()
 
     after = TrimmedQuorum()
     after.commit(created(300, 300), created(301, 301))
     after.log_start_offset = Offset(300)
-    after.snapshots = (HeldSnapshot(snapshot_id=image.provenance, size_bytes=1),)
+    after.snapshots = (LocalSnapshot(snapshot_id=image.provenance, size_bytes=1),)
     after.snapshot_files = files
     past = PastImages(after)
     assert names(await past.at(Offset(300))) == names(image)
@@ -90,14 +90,14 @@ async def test_kept_images_are_limited_in_number_and_in_time(
     quorum = FakeQuorum()
     quorum.log_start_offset = Offset(1_000)
     past = PastImages(quorum)
-    for offset in range(KEPT_IMAGES_MAX + 1):
+    for offset in range(CACHED_IMAGES_MAX + 1):
         past.keep(Offset(offset), EMPTY)
     assert await past.at(Offset(1)) is EMPTY
     with pytest.raises(CompactedError):
         await past.at(Offset(0))
     monkeypatch.setattr("controller.server.past_images.KEEP_S", 0)
     past.keep(Offset(1), EMPTY)
-    await wait_until(lambda: Offset(1) not in past._kept)
+    await wait_until(lambda: Offset(1) not in past._cache)
     assert await past.at(Offset(2)) is EMPTY
 
 
@@ -108,6 +108,6 @@ async def test_an_unusable_snapshot_is_skipped(snapshot_offset: int, is_damaged:
     quorum = TrimmedQuorum()
     quorum.commit(created(0, 0), created(1, 1), created(2, 2))
     snapshot_id = OffsetAndEpoch(Epoch(1), Offset(snapshot_offset))
-    quorum.snapshots = (HeldSnapshot(snapshot_id=snapshot_id, size_bytes=1),)
+    quorum.snapshots = (LocalSnapshot(snapshot_id=snapshot_id, size_bytes=1),)
     quorum.damaged_snapshots = frozenset([snapshot_id] if is_damaged else [])
     assert names(await PastImages(quorum).at(Offset(2))) == ["t0", "t1"]

@@ -109,7 +109,7 @@ async def test_calls_must_be_retried_while_the_disk_cannot_be_searched(
     else:
         node.stored_log = None
     with pytest.raises(UnreachableError, match="has not loaded its ACLs"):
-        await node.acls.of_own_log()
+        await node.acls.own_log_authorizer()
     with pytest.raises(UnreachableError, match="is loading its metadata"):
         await node.call_as_client_of(THEIRS)
 
@@ -123,15 +123,15 @@ async def test_calls_must_be_retried_if_the_log_cannot_be_read(node: Starting) -
 
 async def test_a_truncated_acl_no_longer_counts(node: Starting) -> None:
     node.store(AccessControlEntryRecord(ACL))
-    assert ACL in (await node.acls.of_own_log()).acls
+    assert ACL in (await node.acls.own_log_authorizer()).acls
     node.store(NoOpRecord(), epoch=2)
-    assert ACL not in (await node.acls.of_own_log()).acls
+    assert ACL not in (await node.acls.own_log_authorizer()).acls
 
 
 async def test_the_acls_of_a_loaded_snapshot_count(node: Starting) -> None:
     node.store_snapshot()
     node.metadata.set_image(SNAPSHOT)
-    assert ACL in (await node.acls.of_own_log()).acls
+    assert ACL in (await node.acls.own_log_authorizer()).acls
 
 
 async def test_a_stream_opened_during_startup_is_checked_against_later_acls(node: Starting) -> None:

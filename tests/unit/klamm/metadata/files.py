@@ -3,7 +3,7 @@
 from controller.quorum.control_records import (
     build_snapshot_footer,
     build_snapshot_header,
-    snapshot_pieces,
+    encode_snapshot,
 )
 from controller.raft.voters import Voter, VoterSet
 from klamm.common.ids import NodeId, Offset
@@ -42,7 +42,7 @@ def backup_of(
     end = image.provenance
     said = {"end_offset": end.offset, "epoch": end.epoch, **other}
     origin = pb.BackupOrigin(cluster_id=cluster_id, taken_timestamp_ms=9, taken_by=2, **said)
-    pieces = snapshot_pieces(
+    pieces = encode_snapshot(
         image, voters, last_timestamp_ms=5, timestamp_ms=9, backup=origin if named else None
     )
     return b"".join(data for data, _ in pieces)

@@ -8,7 +8,7 @@ of the failed ones are still on their way.
 import asyncio
 from typing import Any
 
-from controller.active.voter_changes import ROLL_CALL_MS, VoterChanges
+from controller.active.voter_changes import LIVENESS_CHECK_MS, VoterChanges
 from controller.raft import membership, parked_fetches
 from controller.raft.state import Leader, RaftState, Step
 from controller.raft.voters import RemoveVoter, ReplicaKey
@@ -20,7 +20,7 @@ from tests.sim.driver.administrator import undecided
 from tests.sim.driver.world import DriverWorld, Node, SimClock
 from tests.sim.planting import Mutant, Patch
 
-ROLL_CALLS = "roll-calls"
+LIVENESS_CHECKS = "liveness-checks"
 """Name of the profile of `scenario.Run` that uses this module."""
 
 FETCH_TIMEOUT_MS = 2_000
@@ -29,7 +29,7 @@ ATTEMPTS = 4
 DELAY_S = (0.005, 0.02)
 """Of each message. It is long, so that fetches are often on their way."""
 PROMPT_S = 0.3
-"""Enough for a roll call and a commit, and less than a parked fetch waits."""
+"""Enough for a liveness check and a commit, and less than a parked fetch waits."""
 
 
 async def removals_after_failures(world: DriverWorld) -> None:
@@ -81,7 +81,7 @@ async def _check_removal(
 
     world.tell("remove", removed.id, leader.incarnation)
     missing = [node.id for node in failed if node is not removed]
-    limit_s = PROMPT_S + (ROLL_CALL_MS / 1_000 if missing else 0)
+    limit_s = PROMPT_S + (LIVENESS_CHECK_MS / 1_000 if missing else 0)
     task = world.network.spawn(leader.incarnation, remove)
     await world.until(task.done, limit_s, "outcome of the removal")
     remaining = world.size - 1
@@ -102,27 +102,27 @@ def _recent_fetches_count() -> list[Patch]:
     return [(membership, "unhealthy", lambda *arguments: honest(*arguments[:3]))]
 
 
-def _roll_call_is_forgotten() -> list[Patch]:
+def _liveness_check_is_forgotten() -> list[Patch]:
     honest = parked_fetches.park
 
     def park(state: RaftState, *rest: Any) -> Step:
         assert isinstance(state.role, Leader)
-        return honest(replace(state, role=replace(state.role, roll_call=None)), *rest)
+        return honest(replace(state, role=replace(state.role, liveness_round=None)), *rest)
 
     return [(parked_fetches, "park", park)]
 
 
 MUTANTS = (
     Mutant(
-        "voter change without a roll call",
+        "voter change without a liveness check",
         "a voter that has just died counts for the majority of the new set",
         _recent_fetches_count,
-        ROLL_CALLS,
+        LIVENESS_CHECKS,
     ),
     Mutant(
-        "roll call misses fetches on their way",
-        "a fetch that was sent before a roll call is parked, so the change waits for its deadline",
-        _roll_call_is_forgotten,
-        ROLL_CALLS,
+        "liveness check misses fetches on their way",
+        "a fetch sent before a liveness check is parked, so the change waits for its deadline",
+        _liveness_check_is_forgotten,
+        LIVENESS_CHECKS,
     ),
 )
