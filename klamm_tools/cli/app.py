@@ -70,7 +70,7 @@ SECTIONS = {
 COMMANDS = {name: command for section in SECTIONS.values() for name, command in section.items()}
 
 
-_WHOLE = 1_000
+_SHORT_HELP_MAX = 1_000
 """Longer than any first sentence of a command's help."""
 
 
@@ -95,7 +95,7 @@ class _LazyGroup(TyperGroup):
             group = typer.main.get_group(holder)
             for command in getattr(group.commands.get(cmd_name), "commands", {}).values():
                 command.short_help = command.get_short_help_str(
-                    limit=_WHOLE
+                    limit=_SHORT_HELP_MAX
                 )  # Click cuts it at 45.
             self.commands.update(group.commands)
         return self.commands[cmd_name]
@@ -170,8 +170,8 @@ def run(arguments: Sequence[str] | None = None, network: Network | None = None) 
     """
     try:
         app(args=arguments, obj=network, prog_name="klamm")
-    except SystemExit as done:
-        return done.code if isinstance(done.code, int) else FAILED
+    except SystemExit as exited:
+        return exited.code if isinstance(exited.code, int) else FAILED
     except UnreachableError as error:
         return _report_error(error, UNREACHABLE)
     except CommitUnknownError as error:

@@ -53,25 +53,25 @@ def backup(
     """
     files = SystemFiles()
     path = path.absolute()
-    _check(path, force=force)
-    part = path.with_name(f".{path.name}.{os.getpid()}.part")
+    _check_destination(path, force=force)
+    temporary = path.with_name(f".{path.name}.{os.getpid()}.part")
 
     async def work(controllers: ControllerApi) -> None:
-        await receive(controllers, part, connection.timeout_ms, _progress())
+        await receive(controllers, temporary, connection.timeout_ms, _progress_printer())
 
     try:
         connection.call_controllers(work, at_most_s=BACKUP_S_MAX)
-        _check(path, force=force)
-        taken = keep(files, part, path)
+        _check_destination(path, force=force)
+        saved_backup = finalize(files, temporary, path)
     finally:
-        part.unlink(missing_ok=True)
-    _print_summary(path, taken, format_)
+        temporary.unlink(missing_ok=True)
+    _print_summary(path, saved_backup, format_)
 
 
 async def receive(
-    controllers: ControllerApi, part: Path, timeout_ms: int, progress: Progress
+    controllers: ControllerApi, temporary: Path, timeout_ms: int, progress: Progress
 ) -> None:
-    """Write the bytes of a backup to `part`, without verifying or syncing them.
+    """Write the bytes of a backup to `temporary`, without verifying or syncing them.
 
     Raises:
         UnreachableError: No controller sends a backup.
@@ -81,7 +81,7 @@ async def receive(
     import aiofiles
 
     size_bytes = 0
-    async with aiofiles.open(part, "wb") as file:
+    async with aiofiles.open(temporary, "wb") as file:
         async for reply in controllers.backup(timeout_ms=timeout_ms):
             if reply.position == 0:  # Another controller starts the backup again.
                 await file.seek(0)
@@ -96,25 +96,25 @@ async def receive(
             progress(reply.record_count, size_bytes)
 
 
-def keep(files: Files, part: Path, path: Path) -> "Backup":
-    """Sync and verify `part`, and rename it to `path`.
+def finalize(files: Files, temporary: Path, path: Path) -> "Backup":
+    """Sync and verify `temporary`, and rename it to `path`.
 
     Raises:
         CommandError: The backup is damaged.
         OSError: The disk failed. In both cases, `path` has not changed.
     """
-    file = files.open(part)
+    file = files.open(temporary)
     try:
         file.sync()
     finally:
         file.close()
-    taken = _read(files, part)
-    files.rename(part, path)
+    saved_backup = _read(files, temporary)
+    files.rename(temporary, path)
     files.sync_directory(path.parent)
-    return taken
+    return saved_backup
 
 
-def _check(path: Path, *, force: bool) -> None:
+def _check_destination(path: Path, *, force: bool) -> None:
     if path.is_dir():
         raise CommandError(f"{path} is a directory, not a file.")
     if path.exists() and not force:
@@ -125,7 +125,7 @@ def _check(path: Path, *, force: bool) -> None:
         raise CommandError(f"The directory {path.parent} does not exist.")
 
 
-def _read(files: Files, part: Path) -> "Backup":
+def _read(files: Files, temporary: Path) -> "Backup":
     """Read the backup from disk.
 
     Raises:
@@ -135,8 +135,8 @@ def _read(files: Files, part: Path) -> "Backup":
     from klamm.storage.snapshot import CorruptSnapshotError
 
     try:
-        taken = read(files, part)
-        if taken.origin is None:
+        saved_backup = read(files, temporary)
+        if saved_backup.origin is None:
             raise CorruptSnapshotError("it has no cluster id")
     except CorruptSnapshotError as error:
         raise CommandError(
@@ -147,10 +147,10 @@ def _read(files: Files, part: Path) -> "Backup":
             f"The cluster has data format {error.found}, and this version reads only format "
             f"{FORMAT}, so no backup was written. Use the version of Klamm that the cluster runs."
         ) from error
-    return taken
+    return saved_backup
 
 
-def _progress() -> Progress:
+def _progress_printer() -> Progress:
     """Shows the progress in a terminal, in one line."""
     if not sys.stderr.isatty():
         return lambda *_: None
@@ -161,8 +161,8 @@ def _progress() -> Progress:
     return show
 
 
-def _print_summary(path: Path, taken: "Backup", format_: Output) -> None:
-    summary = _json(path, taken)
+def _print_summary(path: Path, saved_backup: "Backup", format_: Output) -> None:
+    summary = _json(path, saved_backup)
     if format_ is Output.JSON:
         output.write_json(summary)
         return
@@ -176,19 +176,19 @@ def _print_summary(path: Path, taken: "Backup", format_: Output) -> None:
     )
 
 
-def _json(path: Path, taken: "Backup") -> dict[str, Any]:
-    assert taken.origin is not None, "looked at when it was read"
-    topics = taken.image.topics.by_id
+def _json(path: Path, saved_backup: "Backup") -> dict[str, Any]:
+    assert saved_backup.origin is not None, "looked at when it was read"
+    topics = saved_backup.image.topics.by_id
     return {
         "file": str(path),
-        "size_bytes": len(taken.data),
-        "record_count": taken.record_count,
-        "cluster_id": taken.origin.cluster_id,
-        "offset": taken.end.offset,
-        "epoch": taken.end.epoch,
-        "taken_timestamp_ms": taken.origin.taken_ms,
-        "taken_by": taken.origin.taken_by,
+        "size_bytes": len(saved_backup.data),
+        "record_count": saved_backup.record_count,
+        "cluster_id": saved_backup.origin.cluster_id,
+        "offset": saved_backup.end.offset,
+        "epoch": saved_backup.end.epoch,
+        "taken_timestamp_ms": saved_backup.origin.taken_ms,
+        "taken_by": saved_backup.origin.taken_by,
         "topic_count": len(topics),
         "partition_count": sum(len(topic.partitions) for topic in topics.values()),
-        "broker_count": len(taken.image.brokers),
+        "broker_count": len(saved_backup.image.brokers),
     }

@@ -138,11 +138,11 @@ def up(
     """
     from klamm_tools.local_cluster import lifecycle
 
-    where = (directory or state.default_directory(secure=secure)).absolute()
+    cluster_dir = (directory or state.default_directory(secure=secure)).absolute()
     is_remembered = http is None and http_listen is None
-    address = state.http_address(where) if is_remembered else _http_address(http, http_listen)
+    address = state.http_address(cluster_dir) if is_remembered else _http_address(http, http_listen)
     request = lifecycle.Request(
-        directory=where,
+        directory=cluster_dir,
         controllers=controllers,
         brokers=brokers,
         base_port=base_port,
@@ -155,9 +155,9 @@ def up(
     )
     serve_http = None
     if address is not None and (lifecycle.FORKS_ARE_SAFE or not detach):
-        if state.is_running(where):  # Otherwise the error would be about its HTTP port.
-            raise state.already_running(where)
-        serve_http = _http(address, is_remembered=is_remembered)
+        if state.is_running(cluster_dir):  # Otherwise the error would be about its HTTP port.
+            raise state.already_running(cluster_dir)
+        serve_http = _listen_http(address, is_remembered=is_remembered)
     if detach:
         lifecycle.start_detached(request, typer.echo, serve_http)
     else:
@@ -171,7 +171,7 @@ def _http_address(http: bool | None, http_listen: str | None) -> str | None:
     return None if http is False else http_listen or state.DEFAULT_HTTP_ADDRESS
 
 
-def _http(address: str, *, is_remembered: bool) -> "ServeHttp":
+def _listen_http(address: str, *, is_remembered: bool) -> "ServeHttp":
     """Open the port, and return what serves it once the cluster is up."""
     from klamm.config.listeners import parse_address
     from klamm_tools.http.listening import listen
@@ -200,8 +200,8 @@ def down(directory: DirOption = None) -> None:
     """
     from klamm_tools.local_cluster import lifecycle
 
-    where = target.find_directory(directory)
-    if lifecycle.stop(where):
-        typer.echo(f"The cluster in {where} is down.")
+    cluster_dir = target.find_directory(directory)
+    if lifecycle.stop(cluster_dir):
+        typer.echo(f"The cluster in {cluster_dir} is down.")
     else:
-        typer.echo(f"No cluster was running in {where}.")
+        typer.echo(f"No cluster was running in {cluster_dir}.")

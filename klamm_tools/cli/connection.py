@@ -89,7 +89,7 @@ class Connection:
             work,
             self.timeout_s,
             at_most_s=at_most_s,
-            without_majority=self.without_majority if needs_majority else WithoutMajority.GO_ON,
+            without_majority=self.without_majority if needs_majority else WithoutMajority.PROCEED,
         )
 
     def quorum_status(self) -> QuorumStatus:

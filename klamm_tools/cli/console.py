@@ -63,27 +63,29 @@ def console(
     from klamm.rpc.transport import Transport
     from klamm_tools.http import listening
 
-    where = target.find(directory, controller, None)
-    brokers = _find_brokers(network_of(context), where, timeout)
-    listener = listening.listen(host, port, may_only_show=where.directory is None)
+    cluster = target.find(directory, controller, None)
+    brokers = _find_brokers(network_of(context), cluster, timeout)
+    listener = listening.listen(host, port, may_only_show=cluster.directory is None)
 
     def connect() -> ControllerClient:
-        transport = Transport(where.security.tls)
-        return ControllerClient(where.controllers, transport=transport, expected=where.identity())
+        transport = Transport(cluster.security.tls)
+        return ControllerClient(
+            cluster.controllers, transport=transport, expected=cluster.identity()
+        )
 
     async def show() -> None:
         from klamm_tools.http import server
         from klamm_tools.http.view import View
 
         async with aclosing(CurrentClient(connect)) as client:
-            view = View(client.get, brokers, where.directory)
+            view = View(client.get, brokers, cluster.directory)
             typer.echo(f"The web console is at {listener.url}")
-            await server.serve(view, _routes(where.directory), listener)
+            await server.serve(view, _routes(cluster.directory), listener)
 
     network_of(context).run(show())
 
 
-def _find_brokers(network: Network, where: target.Target, timeout_s: float) -> "Brokers":
+def _find_brokers(network: Network, cluster: target.Target, timeout_s: float) -> "Brokers":
     """Find the cluster's brokers. If the cluster comes from a container's configuration, wait for
     its controllers, because containers start in any order.
 
@@ -93,9 +95,9 @@ def _find_brokers(network: Network, where: target.Target, timeout_s: float) -> "
     """
     while True:
         try:
-            return target.brokers(network, where, timeout_s, may_be_empty=True)
+            return target.brokers(network, cluster, timeout_s, may_be_empty=True)
         except UnreachableError as error:
-            if isinstance(error, HandshakeError) or not where.is_in_container:
+            if isinstance(error, HandshakeError) or not cluster.is_in_container:
                 raise
             typer.echo(f"Waiting for the controllers. {error}")
             # Nothing announces a controller's start, so poll. There is no deadline, because the

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 ELECTION_S = 2.0
 """How long `check_majority` waits for a leader before it asks why there is none."""
 
-_LOST = f"If too many controllers are permanently lost, {wording.SEE_RECOVER}."
+_RECOVERY_ADVICE = f"If too many controllers are permanently lost, {wording.SEE_RECOVER}."
 
 
 async def quorum_status(
@@ -112,7 +112,7 @@ def _advice(status: QuorumStatus) -> str:
         case QuorumState.UNCONFIRMED_LEADER:
             return "An election may be under way. Try again, or increase --timeout."
         case QuorumState.NO_MAJORITY if _may_be_lost(status):
-            return _LOST
+            return _RECOVERY_ADVICE
     return ""
 
 
@@ -138,7 +138,7 @@ def _local_advice(status: QuorumStatus, directory: Path) -> str:
     if start := command("start", ControllerState.DOWN):
         advice.append(f"To start the stopped nodes, run {start}.")
     if _may_be_lost(status):
-        advice.append(_LOST)
+        advice.append(_RECOVERY_ADVICE)
     return " ".join(advice) or f"The logs may show why: {directory / 'logs'}."
 
 

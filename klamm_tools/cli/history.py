@@ -70,7 +70,7 @@ def events(
     klamm events --since 18:03 --all -o json
     """
     now = datetime.now().astimezone()
-    since_ms = 0 if since is None else round(begin_of(since, now).timestamp() * 1_000)
+    since_ms = 0 if since is None else round(parse_since(since, now).timestamp() * 1_000)
 
     def is_wanted(entry: Entry) -> bool:
         return entry.at_ms >= since_ms and (all_ or not is_internal(entry))
@@ -156,7 +156,7 @@ def why(
     _note_log_start(reader)
 
 
-def begin_of(since: str, now: datetime) -> datetime:
+def parse_since(since: str, now: datetime) -> datetime:
     """Parse the value of --since.
 
     Raises:
@@ -179,8 +179,8 @@ def _entry_text(entry: Entry, previous: Entry | None, wording: Wording, *, inter
     elapsed = ""
     # With --follow, the start of an outage may only become known after later events were printed.
     if previous is not None and previous.at_ms <= entry.at_ms:
-        elapsed = f"+{_step(entry.at_ms - previous.at_ms)}"
-    at = output.clock(entry.at_ms, datetime.now().astimezone())
+        elapsed = f"+{_format_gap(entry.at_ms - previous.at_ms)}"
+    at = output.time_text(entry.at_ms, datetime.now().astimezone())
     line = f"{at}  {elapsed:>10}  {wording.sentence(entry).text}"
     if isinstance(entry, Decision) and entry.request:
         line += f" ({wording.request(entry)})"
@@ -202,15 +202,15 @@ def _origin(decision: Decision, wording: Wording) -> tuple[str | None, ...]:
     now = datetime.now().astimezone()
     after = decision.after
     return (
-        output.clock(decision.at_ms, now),
+        output.time_text(decision.at_ms, now),
         output.duration(max(0, round(now.timestamp() * 1_000) - decision.at_ms)),
         wording.sentence(decision).text,
         f"{decision.request} by {wording.requester(decision)}" if decision.requester else None,
-        f"{wording.sentence(after).text} ({output.clock(after.at_ms, now)})" if after else None,
+        f"{wording.sentence(after).text} ({output.time_text(after.at_ms, now)})" if after else None,
     )
 
 
-def _step(ms: int) -> str:
+def _format_gap(ms: int) -> str:
     """Format the time between two events, in milliseconds if it is short."""
     return f"{ms} ms" if ms < 10_000 else output.duration(ms)
 

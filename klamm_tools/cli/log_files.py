@@ -27,24 +27,24 @@ from klamm_tools.cli import output
 METADATA_LOG = "__cluster_metadata-0"
 
 
-def read_metadata_log(directory: Path, from_offset: int) -> Iterator[dict[str, Any]]:
+def read_metadata_log(path: Path, from_offset: int) -> Iterator[dict[str, Any]]:
     """The records from `from_offset` on, in the format of `klamm metadata dump`.
 
     A batch that a running node has not completely written yet is omitted. Unlike the response of a
     controller, a file may have records that are never committed.
 
     Args:
-        directory: A node's data directory or its log directory; or a snapshot or backup file.
+        path: A node's data directory or its log directory; or a snapshot or backup file.
         from_offset: Earlier records are skipped.
 
     Raises:
         CommandError: There is no log, or it cannot be read, or it is corrupt.
     """
-    if directory.suffix == SUFFIX or directory.is_file():
-        segments = [directory]
-        _check_snapshot(directory)
+    if path.suffix == SUFFIX or path.is_file():
+        segments = [path]
+        _check_snapshot(path)
     else:
-        segments = _segments(directory)
+        segments = _segments(path)
     for segment in segments:
         try:
             yield from _read_segment(segment, from_offset)
@@ -66,8 +66,8 @@ def _check_snapshot(path: Path) -> None:
 
 
 def _segments(directory: Path) -> list[Path]:
-    inside = directory / METADATA_LOG
-    folder = inside if inside.is_dir() else directory
+    nested = directory / METADATA_LOG
+    folder = nested if nested.is_dir() else directory
     segments = sorted(folder.glob("*.log"))
     if not segments:
         raise CommandError(f"{directory} contains neither {METADATA_LOG} nor log segments.")

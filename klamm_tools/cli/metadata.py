@@ -85,7 +85,7 @@ def dump(
         _write_events(read_metadata_log(log_dir, from_offset), format_)
         return
     if image:
-        state = connection.call_controllers(_image(at, connection.timeout_ms))
+        state = connection.call_controllers(_image_query(at, connection.timeout_ms))
         output.write_json(state)
         return
 
@@ -103,7 +103,9 @@ def dump(
     connection.call_controllers(work, at_most_s=target.FOREVER_S if follow else None)
 
 
-def _image(at: int | None, timeout_ms: int) -> Callable[[ControllerApi], Awaitable[dict[str, Any]]]:
+def _image_query(
+    at: int | None, timeout_ms: int
+) -> Callable[[ControllerApi], Awaitable[dict[str, Any]]]:
     """Get the cluster's metadata, as it was before the offset `at` if that is given."""
 
     async def work(controllers: ControllerApi) -> dict[str, Any]:
@@ -112,8 +114,8 @@ def _image(at: int | None, timeout_ms: int) -> Callable[[ControllerApi], Awaitab
         consistency = metadata.Consistency()
         if at is not None:
             consistency = metadata.Consistency(level=metadata.CONSISTENCY_LEVEL_EXACT, offset=at)
-        of_brokers = metadata.ListBrokersRequest(consistency=consistency)
-        cluster = await all_pages(controllers.list_brokers, of_brokers, timeout_ms)
+        brokers_request = metadata.ListBrokersRequest(consistency=consistency)
+        cluster = await all_pages(controllers.list_brokers, brokers_request, timeout_ms)
         request = metadata.DescribeTopicsRequest(consistency=consistency)
         response = await all_pages(controllers.describe_topics, request, timeout_ms)
         return {

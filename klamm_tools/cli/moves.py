@@ -8,9 +8,9 @@ If `to` is given, the plan also rebalances. It first spreads each partition over
 possible. Overloaded brokers then give up replicas, so that a new broker gets its share, but only
 where that keeps the spread.
 
-A move completes once certain replicas are in sync (see `Partition.awaited`), which takes a leader
-to copy from. So the plan does not depend on an unavailable broker if it can use another one, and it
-moves a partition without a leader only as far as the constraints require.
+A move completes once certain replicas are in sync (see `Partition.awaited_replicas`), which takes
+a leader to copy from. So the plan does not depend on an unavailable broker if it can use another
+one, and it moves a partition without a leader only as far as the constraints require.
 """
 
 from collections import Counter
@@ -37,9 +37,9 @@ class Partition(NamedTuple):
     replicas: tuple[int, ...]
     """The brokers that have replicas, or will have them after the current reassignment."""
     isr: tuple[int, ...] = ()
-    joining: tuple[int, ...] = ()
+    adding: tuple[int, ...] = ()
     """The brokers in `replicas` that the current reassignment adds."""
-    leaving: tuple[int, ...] = ()
+    removing: tuple[int, ...] = ()
     """The brokers that the current reassignment removes. They are not in `replicas`."""
     has_leader: bool = True
 
@@ -48,32 +48,36 @@ class Partition(NamedTuple):
         return f"{self.topic}-{self.number}"
 
     @property
-    def awaited(self) -> tuple[int, ...]:
+    def awaited_replicas(self) -> tuple[int, ...]:
         """The replicas that must be in sync for the current reassignment to complete (KIP-455).
 
         These are the new replicas. If the reassignment removes more replicas than it adds, they are
         all the replicas that stay.
         """
-        return self.replicas if len(self.joining) < len(self.leaving) else self.joining
+        return self.replicas if len(self.adding) < len(self.removing) else self.adding
 
     @property
-    def is_overdue(self) -> bool:
+    def is_ready_to_complete(self) -> bool:
         """Whether the reassignment is still in progress although its awaited replicas are in sync.
 
         As in Kafka, the controllers check for completion before they elect a leader, so they miss
         it if the last awaited replica joins the ISR through an unclean election. Requesting the
         same replicas again completes the reassignment.
         """
-        return self.has_leader and bool(self.awaited) and set(self.awaited) <= set(self.isr)
+        return (
+            self.has_leader
+            and bool(self.awaited_replicas)
+            and set(self.awaited_replicas) <= set(self.isr)
+        )
 
-    def towards(self, replicas: Sequence[int]) -> "Partition":
+    def reassigned_to(self, replicas: Sequence[int]) -> "Partition":
         """Return the partition as it is once a reassignment to these replicas has started."""
-        current = (*self.replicas, *self.leaving)
-        original = set(current) - set(self.joining)
+        current = (*self.replicas, *self.removing)
+        original = set(current) - set(self.adding)
         return self._replace(
             replicas=tuple(replicas),
-            joining=tuple(replica for replica in replicas if replica not in original),
-            leaving=tuple(replica for replica in current if replica not in replicas),
+            adding=tuple(replica for replica in replicas if replica not in original),
+            removing=tuple(replica for replica in current if replica not in replicas),
         )
 
 
@@ -117,33 +121,39 @@ class _Plan:
         self._brokers = brokers
         self._constraints = constraints
         self._available = {broker.broker_id for broker in brokers.values() if broker.is_available}
-        self._free = [broker_id for broker_id in sorted(self._available) if self._may(broker_id)]
+        self._eligible = [
+            broker_id for broker_id in sorted(self._available) if self._is_allowed(broker_id)
+        ]
         """Brokers that can get replicas."""
-        self._held = Counter(replica for partition in partitions for replica in partition.replicas)
-        self._led = Counter(partition.replicas[0] for partition in partitions if partition.replicas)
+        self._replica_counts = Counter(
+            replica for partition in partitions for replica in partition.replicas
+        )
+        self._leader_counts = Counter(
+            partition.replicas[0] for partition in partitions if partition.replicas
+        )
 
     def moves(self) -> list[Move]:
-        assignments = [self._placed(partition) for partition in self._partitions]
+        assignments = [self._place(partition) for partition in self._partitions]
         pairs = list(zip(self._partitions, assignments, strict=True))
         if self._constraints.to:
             movable = [assignment for partition, assignment in pairs if partition.has_leader]
             _until_nothing_changes(movable, self._spread)
-            _until_nothing_changes(movable, self._balanced_by_average)
-            _until_nothing_changes(movable, self._balanced)
-            _until_nothing_changes(assignments, self._leader_balanced)
+            _until_nothing_changes(movable, self._balance_around_average)
+            _until_nothing_changes(movable, self._balance)
+            _until_nothing_changes(assignments, self._balance_leaders)
         return [
             Move(partition, tuple(assignment))
             for partition, assignment in pairs
             if tuple(assignment) != partition.replicas
         ]
 
-    def _may(self, broker_id: int) -> bool:
+    def _is_allowed(self, broker_id: int) -> bool:
         constraints = self._constraints
         return broker_id not in constraints.away_from and (
             not constraints.to or broker_id in constraints.to
         )
 
-    def _placed(self, partition: Partition) -> list[int]:
+    def _place(self, partition: Partition) -> list[int]:
         """The replicas of a partition: those that may stay, and new ones up to the replication
         factor."""
         count = (
@@ -151,7 +161,7 @@ class _Plan:
             if self._constraints.factor is None
             else self._constraints.factor
         )
-        assignment = [replica for replica in partition.replicas if self._may(replica)]
+        assignment = [replica for replica in partition.replicas if self._is_allowed(replica)]
         while len(assignment) > count:
             assignment.remove(
                 max(
@@ -159,62 +169,71 @@ class _Plan:
                     key=lambda broker: self._removal_order(broker, assignment, partition),
                 )
             )
-        self._held.subtract(set(partition.replicas) - set(assignment))
+        self._replica_counts.subtract(set(partition.replicas) - set(assignment))
         while len(assignment) < count:
-            if not self._spare(assignment):
+            if not self._candidates(assignment):
                 raise _too_few_brokers(partition, count, len(assignment))
             self._add(assignment, partition)
         self._replace_unavailable(assignment, partition)
         if assignment[0] != partition.replicas[0]:
             leader = min(
-                assignment, key=lambda broker: (broker not in self._available, self._led[broker])
+                assignment,
+                key=lambda broker: (broker not in self._available, self._leader_counts[broker]),
             )
-            self._lead(assignment, leader, partition.replicas[0])
+            self._set_preferred_leader(assignment, leader, partition.replicas[0])
         return assignment
 
     def _replace_unavailable(self, assignment: list[int], partition: Partition) -> None:
         """Replace the replicas that would keep the move from starting or from completing."""
-        while self._spare(assignment) and (blocking := self._blocking(assignment, partition)):
+        while self._candidates(assignment) and (
+            blocking := self._blocking_brokers(assignment, partition)
+        ):
             replaced = max(
                 blocking, key=lambda broker: self._removal_order(broker, assignment, partition)
             )
             assignment.remove(replaced)
-            self._held.subtract([replaced])
+            self._replica_counts.subtract([replaced])
             self._add(assignment, partition)
-        unregistered = self._rejected(assignment, partition)
+        unregistered = self._rejected_brokers(assignment, partition)
         if unregistered and tuple(assignment) != partition.replicas:
             raise _too_few_brokers(partition, len(assignment), len(assignment) - len(unregistered))
 
-    def _blocking(self, assignment: Sequence[int], partition: Partition) -> list[int]:
+    def _blocking_brokers(self, assignment: Sequence[int], partition: Partition) -> list[int]:
         """The brokers in `assignment` that keep a move to it from starting or from completing."""
         # Without a leader, other brokers would not help.
-        awaited = partition.towards(assignment).awaited if partition.has_leader else ()
-        unavailable = [broker_id for broker_id in awaited if broker_id not in self._available]
-        return self._rejected(assignment, partition) or unavailable
+        awaited_replicas = (
+            partition.reassigned_to(assignment).awaited_replicas if partition.has_leader else ()
+        )
+        unavailable = [
+            broker_id for broker_id in awaited_replicas if broker_id not in self._available
+        ]
+        return self._rejected_brokers(assignment, partition) or unavailable
 
-    def _rejected(self, assignment: Sequence[int], partition: Partition) -> list[int]:
+    def _rejected_brokers(self, assignment: Sequence[int], partition: Partition) -> list[int]:
         """The unregistered brokers in `assignment`, if it has to be sent to the controllers. They
         reject such a broker even if it already has a replica."""
-        if tuple(assignment) == partition.replicas and not partition.is_overdue:
+        if tuple(assignment) == partition.replicas and not partition.is_ready_to_complete:
             return []
         return [broker_id for broker_id in assignment if broker_id not in self._brokers]
 
-    def _spare(self, assignment: Sequence[int]) -> list[int]:
+    def _candidates(self, assignment: Sequence[int]) -> list[int]:
         """The brokers that can get another replica of this partition."""
-        return [broker_id for broker_id in self._free if broker_id not in assignment]
+        return [broker_id for broker_id in self._eligible if broker_id not in assignment]
 
     def _add(self, assignment: list[int], partition: Partition) -> None:
-        candidates = self._spare(assignment)
+        candidates = self._candidates(assignment)
         if not partition.has_leader:  # Nothing can be copied, so prefer the existing replicas.
-            candidates = [spare for spare in candidates if spare in partition.leaving] or candidates
+            candidates = [
+                broker for broker in candidates if broker in partition.removing
+            ] or candidates
         assignment.append(min(candidates, key=lambda broker: self._rank(broker, assignment)))
-        self._held[assignment[-1]] += 1
+        self._replica_counts[assignment[-1]] += 1
 
     def _rank(self, broker_id: int, assignment: Iterable[int]) -> tuple[int, int, int]:
         """How unsuitable a broker is for a partition with other replicas in `assignment`. Lower is
         better."""
         load = self._brokers[broker_id].load if broker_id in self._brokers else 0
-        return self._replicas_in_rack(broker_id, assignment), self._held[broker_id], load
+        return self._replicas_in_rack(broker_id, assignment), self._replica_counts[broker_id], load
 
     def _removal_order(
         self, broker_id: int, assignment: Sequence[int], partition: Partition
@@ -223,12 +242,12 @@ class _Plan:
         is_unavailable = broker_id not in self._available
         return (
             broker_id not in self._brokers,
-            is_unavailable and broker_id in partition.joining,
+            is_unavailable and broker_id in partition.adding,
             is_unavailable,
             self._replicas_in_rack(broker_id, assignment),
             broker_id not in partition.isr,
             broker_id != assignment[0],
-            self._held[broker_id],
+            self._replica_counts[broker_id],
         )
 
     def _replicas_in_rack(self, broker_id: int, assignment: Iterable[int]) -> int:
@@ -239,67 +258,75 @@ class _Plan:
     def _rack(self, broker_id: int) -> str:
         return self._brokers[broker_id].rack if broker_id in self._brokers else ""
 
-    def _lead(self, assignment: list[int], leader: int, former: int) -> None:
-        self._led.subtract([former])
-        self._led[leader] += 1
+    def _set_preferred_leader(self, assignment: list[int], leader: int, former: int) -> None:
+        self._leader_counts.subtract([former])
+        self._leader_counts[leader] += 1
         assignment.remove(leader)
         assignment.insert(0, leader)
 
     def _spread(self, assignment: list[int]) -> bool:
         """Move a replica from the partition's fullest rack to a rack with at least two fewer."""
-        giver = max(
+        source = max(
             assignment,
-            key=lambda broker: (self._replicas_in_rack(broker, assignment), self._held[broker]),
+            key=lambda broker: (
+                self._replicas_in_rack(broker, assignment),
+                self._replica_counts[broker],
+            ),
         )
-        rest = [broker_id for broker_id in assignment if broker_id != giver]
-        taker = min(self._spare(rest), key=lambda broker: self._rank(broker, rest))
-        if self._replicas_in_rack(taker, rest) >= self._replicas_in_rack(giver, rest):
+        rest = [broker_id for broker_id in assignment if broker_id != source]
+        destination = min(self._candidates(rest), key=lambda broker: self._rank(broker, rest))
+        if self._replicas_in_rack(destination, rest) >= self._replicas_in_rack(source, rest):
             return False
-        self._replace(assignment, giver, taker)
+        self._replace(assignment, source, destination)
         return True
 
-    def _replace(self, assignment: list[int], giver: int, taker: int) -> None:
-        assignment[assignment.index(giver)] = taker
-        self._held.subtract([giver])
-        self._held[taker] += 1
-        if assignment[0] == taker:
-            self._lead(assignment, taker, giver)
+    def _replace(self, assignment: list[int], source: int, destination: int) -> None:
+        assignment[assignment.index(source)] = destination
+        self._replica_counts.subtract([source])
+        self._replica_counts[destination] += 1
+        if assignment[0] == destination:
+            self._set_preferred_leader(assignment, destination, source)
 
-    def _balanced_by_average(self, assignment: list[int]) -> bool:
+    def _balance_around_average(self, assignment: list[int]) -> bool:
         """Move a replica from a broker above the average to one below it."""
-        mean = sum(self._held[broker_id] for broker_id in self._free) / len(self._free)
-        return self._moved(
-            assignment, lambda giver, taker: self._held[taker] < mean < self._held[giver]
+        mean = sum(self._replica_counts[broker_id] for broker_id in self._eligible) / len(
+            self._eligible
+        )
+        return self._try_move(
+            assignment,
+            lambda source, destination: (
+                self._replica_counts[destination] < mean < self._replica_counts[source]
+            ),
         )
 
-    def _balanced(self, assignment: list[int]) -> bool:
+    def _balance(self, assignment: list[int]) -> bool:
         """The same for two brokers that are both above or both below the average, as in a small
         rack."""
-        return self._moved(assignment, lambda _giver, _taker: True)
+        return self._try_move(assignment, lambda _source, _destination: True)
 
-    def _moved(self, assignment: list[int], may: Callable[[int, int], bool]) -> bool:
-        for giver in assignment:
-            rest = [broker_id for broker_id in assignment if broker_id != giver]
-            takers = [
+    def _try_move(self, assignment: list[int], is_allowed: Callable[[int, int], bool]) -> bool:
+        for source in assignment:
+            rest = [broker_id for broker_id in assignment if broker_id != source]
+            destinations = [
                 broker_id
-                for broker_id in self._free
+                for broker_id in self._eligible
                 if broker_id not in assignment
-                and may(giver, broker_id)
-                and self._held[giver] - self._held[broker_id] > 1
-                and self._replicas_in_rack(broker_id, rest) <= self._replicas_in_rack(giver, rest)
+                and is_allowed(source, broker_id)
+                and self._replica_counts[source] - self._replica_counts[broker_id] > 1
+                and self._replicas_in_rack(broker_id, rest) <= self._replicas_in_rack(source, rest)
             ]
-            if takers:
-                taker = min(takers, key=lambda broker: self._rank(broker, rest))
-                self._replace(assignment, giver, taker)
+            if destinations:
+                destination = min(destinations, key=lambda broker: self._rank(broker, rest))
+                self._replace(assignment, source, destination)
                 return True
         return False
 
-    def _leader_balanced(self, assignment: list[int]) -> bool:
+    def _balance_leaders(self, assignment: list[int]) -> bool:
         """Make another replica the preferred leader if its broker leads fewer partitions."""
-        least = min(assignment, key=lambda broker: self._led[broker])
-        if self._led[assignment[0]] - self._led[least] < 2:
+        least = min(assignment, key=lambda broker: self._leader_counts[broker])
+        if self._leader_counts[assignment[0]] - self._leader_counts[least] < 2:
             return False
-        self._lead(assignment, least, assignment[0])
+        self._set_preferred_leader(assignment, least, assignment[0])
         return True
 
 

@@ -38,8 +38,8 @@ class Network:
     """Raises CommandError or UnreachableError if brokers refuse the security settings."""
     check_quorum: "Callable[[str], Coroutine[object, object, None]] | None" = None
     """Raises UnreachableError if these bootstrap servers find no active controller."""
-    secured: "Callable[[LinkSecurity, Identity], Network] | None" = None
-    """Creates the result of `to`. None in tests, where its arguments have no effect."""
+    factory: "Callable[[LinkSecurity, Identity], Network] | None" = None
+    """Creates the result of `for_cluster`. None in tests, where its arguments have no effect."""
     runner: asyncio.Runner | None = None
     """The command's event loop. gRPC prints a traceback if a cancelled call completes after its
     event loop was closed, so all calls share one. `network_of` sets it."""
@@ -48,12 +48,12 @@ class Network:
         """Run a coroutine that uses gRPC, and return its result."""
         return lookups.run(work) if self.runner is None else self.runner.run(work)
 
-    def to(self, security: "LinkSecurity", expected: Identity = ANY_CLUSTER) -> "Network":
+    def for_cluster(self, security: "LinkSecurity", expected: Identity = ANY_CLUSTER) -> "Network":
         """Return the same interface with these security settings, restricted to the `expected`
         cluster."""
-        if self.secured is None:
+        if self.factory is None:
             return self
-        return replace(self.secured(security, expected), runner=self.runner)
+        return replace(self.factory(security, expected), runner=self.runner)
 
 
 def network_of(context: typer.Context) -> Network:
@@ -77,7 +77,7 @@ def _real(security: "LinkSecurity", expected: Identity = ANY_CLUSTER) -> Network
         check_controllers=_check_controllers if security.tls is None else None,
         check_access=partial(_check_access, security),
         check_quorum=partial(_check_quorum, security),
-        secured=_real,
+        factory=_real,
     )
 
 

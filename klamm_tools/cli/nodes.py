@@ -23,9 +23,9 @@ FOLLOW_POLL_S = 0.1
 
 class NodeCommand(NamedTuple):
     help: str
-    done: str
+    past_tense: str
     """What is printed after the node's name."""
-    needless_if: Process | None = None
+    no_op_state: Process | None = None
     """The state in which the command changes nothing."""
 
 
@@ -49,10 +49,10 @@ NODE_COMMANDS = {
 
 def _node_names(context: typer.Context, incomplete: str) -> list[str]:
     """For the shell's completion. Returns nothing if there is no cluster."""
-    given = context.params.get("directory")  # With old versions of typer, this is still a str.
+    directory = context.params.get("directory")  # With old versions of typer, this is still a str.
     try:
-        where = target.find_directory(given and Path(given))
-        names = [node.name for node in cluster_file.read(where).nodes]
+        cluster_dir = target.find_directory(directory and Path(directory))
+        names = [node.name for node in cluster_file.read(cluster_dir).nodes]
     except (KlammError, typer.BadParameter):
         return []
     return [name for name in names if name.startswith(incomplete)]
@@ -88,15 +88,15 @@ def _node_command(verb: str) -> Callable[[list[str], Path | None], None]:
     def run(nodes: NodesArgument, directory: DirOption = None) -> None:
         from klamm_tools.local_cluster import lifecycle
 
-        where = target.find_directory(directory)
-        selected = _find_all(where, nodes)
+        cluster_dir = target.find_directory(directory)
+        selected = _find_all(cluster_dir, nodes)
         for node in selected:
             if node.state is Process.DOWN and verb in ("pause", "resume"):
                 raise CommandError(f"{node.name} is down: start it with `klamm start {node.name}`.")
         for node in selected:
-            lifecycle.change_node(where, verb, node.name, output.note)
-            is_needless = node.state is command.needless_if
-            result = f"is already {node.state}" if is_needless else command.done
+            lifecycle.change_node(cluster_dir, verb, node.name, output.note)
+            is_no_op = node.state is command.no_op_state
+            result = f"is already {node.state}" if is_no_op else command.past_tense
             typer.echo(f"{node.name} {result}")
 
     return run
@@ -123,14 +123,14 @@ def restart(nodes: NodesArgument, directory: DirOption = None) -> None:
     from klamm_tools.local_cluster.processes.cluster import check_data_format
     from klamm_tools.local_cluster.supervisor import send_command
 
-    where = target.find_directory(directory)
-    selected = _find_all(where, nodes)
+    cluster_dir = target.find_directory(directory)
+    selected = _find_all(cluster_dir, nodes)
     # Unlike `change_node`, stop nothing if the node could not be restarted, either because Klamm
     # has been updated or because there is no supervisor.
-    check_data_format(where)
+    check_data_format(cluster_dir)
     for node in selected:
-        send_command(where, "stop", node.name)
-        lifecycle.change_node(where, "start", node.name, output.note)
+        send_command(cluster_dir, "stop", node.name)
+        lifecycle.change_node(cluster_dir, "start", node.name, output.note)
         typer.echo(f"{node.name} restarted")
 
 
@@ -180,17 +180,17 @@ def cut(
     if others and not side:
         raise typer.BadParameter("--from requires at least one NODE")
     try:
-        where = target.find_directory(directory)
+        cluster_dir = target.find_directory(directory)
     except UnreachableError:
         raise UnreachableError(
             "No local cluster was found. Start one that can be cut with `klamm up --http`. To cut "
             "off a container, use `docker network disconnect`."
         ) from None
     if heal:
-        lifecycle.heal(where, _split(side or []))
+        lifecycle.heal(cluster_dir, _split(side or []))
     elif side:
-        lifecycle.disconnect(where, _split(side), _split(others or []))
-    cuts = lifecycle.current_cuts(where)
+        lifecycle.disconnect(cluster_dir, _split(side), _split(others or []))
+    cuts = lifecycle.current_cuts(cluster_dir)
     if format_ is Output.JSON:
         output.write_json([asdict(partition) for partition in cuts])
     else:
@@ -228,10 +228,10 @@ def logs(
     klamm logs broker-1
     klamm logs controller-2 --tail 20 --follow
     """
-    where = target.find_directory(directory)
-    name = cluster_file.read(where).node(node).name
+    cluster_dir = target.find_directory(directory)
+    name = cluster_file.read(cluster_dir).node(node).name
     out = sys.stdout.buffer
-    with (where / "logs" / f"{name}.log").open("rb") as log:
+    with (cluster_dir / "logs" / f"{name}.log").open("rb") as log:
         out.writelines(log if tail is None else deque(log, maxlen=tail))
         out.flush()
         while follow:

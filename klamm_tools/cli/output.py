@@ -70,7 +70,7 @@ def tolerating_closed(
         on_closed()
 
 
-def clock(at_ms: int, now: datetime) -> str:
+def time_text(at_ms: int, now: datetime) -> str:
     """The time, with the date if it was not today."""
     at = datetime.fromtimestamp(at_ms / 1_000).astimezone()
     return at.strftime("%H:%M:%S.%f" if at.date() == now.date() else "%Y-%m-%d %H:%M:%S.%f")[:-3]

@@ -35,7 +35,7 @@ _PARTITION_DIRECTORY = re.compile(r"(?P<topic>.+)-(?P<partition>[0-9]+)")
 _LABELLED_STRAY = re.compile(rf".+{re.escape(checkpoint.LOG_START_LABEL)}(?P<start>[0-9]+)-stray")
 
 
-class LeftOut(NamedTuple):
+class SkippedRange(NamedTuple):
     """Offsets whose records are not returned, although a consumer may have seen them."""
 
     start: Offset
@@ -70,7 +70,7 @@ class PartitionFiles:
         self._segments = _find_segments(directory)
         self.log_start_offset = _log_start_offset(directory)
         """Earlier records were deleted, even if they are still in the segments."""
-        self._left_out: set[LeftOut] = set()
+        self._skipped: set[SkippedRange] = set()
         self._uncommitted: set[Offset] = set()
         """The base offsets of batches whose transactions were aborted, or are undecided."""
         self._follow_transactions()
@@ -81,58 +81,62 @@ class PartitionFiles:
         Raises:
             CommandError: A segment can no longer be read.
         """
-        for found in self._batches_and_gaps():
-            if isinstance(found, LeftOut):
-                self._left_out.add(found)
+        for item in self._batches_and_gaps():
+            if isinstance(item, SkippedRange):
+                self._skipped.add(item)
                 continue
-            header = found.header
+            header = item.header
             if header.is_control or header.base_offset in self._uncommitted:
                 continue
             try:
-                records = list(walk_records(found.data))
+                records = list(walk_records(item.data))
             except CorruptBatchError as error:
                 reason = f"a producer has stored invalid records ({error})"
-                self._left_out.add(LeftOut(Offset(header.base_offset), header.next_offset, reason))
+                self._skipped.add(
+                    SkippedRange(Offset(header.base_offset), header.next_offset, reason)
+                )
             else:
                 yield from (record for record in records if record.offset >= self.log_start_offset)
 
-    def left_out(self) -> list[LeftOut]:
+    def skipped_ranges(self) -> list[SkippedRange]:
         """What is damaged, missing or undecided from the log start offset on, in the order of the
         offsets. Complete once `records` has ended."""
         start = self.log_start_offset
-        kept = (part for part in self._left_out if part.end is None or part.end > start)
+        kept = (part for part in self._skipped if part.end is None or part.end > start)
         ordered = sorted(kept, key=lambda part: (part.start, part.reason))
         return [part._replace(start=max(part.start, start)) for part in ordered]
 
     def _follow_transactions(self) -> None:
         open_by_producer: dict[int, list[BatchHeader]] = {}
-        for found in self._batches_and_gaps():
-            if isinstance(found, LeftOut):
+        for item in self._batches_and_gaps():
+            if isinstance(item, SkippedRange):
                 # The gap may have contained abort markers, in which case a later commit belongs to
                 # another transaction.
-                self._give_up(open_by_producer, "may have ended in the offsets that are lost")
+                self._mark_uncommitted(
+                    open_by_producer, "may have ended in the offsets that are lost"
+                )
                 continue
-            header = found.header
+            header = item.header
             if not header.is_transactional or not header.records_count:
                 continue  # Compaction keeps a producer's last batch without its records.
             if not header.is_control:
                 open_by_producer.setdefault(header.producer_id, []).append(header)
                 continue
             ended = open_by_producer.pop(header.producer_id, [])
-            if not _is_commit(found.data):
+            if not _is_commit(item.data):
                 self._uncommitted.update(Offset(batch.base_offset) for batch in ended)
-        self._give_up(open_by_producer, "is still open")
+        self._mark_uncommitted(open_by_producer, "is still open")
 
-    def _give_up(self, open_by_producer: dict[int, list[BatchHeader]], why: str) -> None:
+    def _mark_uncommitted(self, open_by_producer: dict[int, list[BatchHeader]], why: str) -> None:
         """Count all open transactions as not committed, and forget them."""
         for producer_id, headers in open_by_producer.items():
             self._uncommitted.update(Offset(header.base_offset) for header in headers)
             reason = f"the records of producer {producer_id}, whose transaction {why}"
             start = Offset(headers[0].base_offset)
-            self._left_out.add(LeftOut(start, headers[-1].next_offset, reason))
+            self._skipped.add(SkippedRange(start, headers[-1].next_offset, reason))
         open_by_producer.clear()
 
-    def _batches_and_gaps(self) -> Iterator[_Batch | LeftOut]:
+    def _batches_and_gaps(self) -> Iterator[_Batch | SkippedRange]:
         """All whole batches, and what is missing between them, in the order of the offsets."""
         bases = [segment.base_offset for segment in self._segments]
         end = min(bases[0], _first_segment_kept(self._directory, default=bases[0]))
@@ -140,15 +144,15 @@ class PartitionFiles:
             if segment.base_offset < end:
                 continue  # Compaction had replaced it, but has not removed it.
             if segment.base_offset > end:
-                yield LeftOut(end, segment.base_offset, "no segment has them")
+                yield SkippedRange(end, segment.base_offset, "no segment has them")
             end = segment.base_offset
             with closing(segment):
-                for found in _read_segment(segment, next_base):
-                    yield found
-                    if isinstance(found, _Batch):
-                        end = found.header.next_offset
-                    elif found.end is not None:
-                        end = found.end
+                for item in _read_segment(segment, next_base):
+                    yield item
+                    if isinstance(item, _Batch):
+                        end = item.header.next_offset
+                    elif item.end is not None:
+                        end = item.end
 
 
 class _SegmentFile:
@@ -193,7 +197,9 @@ class _SegmentFile:
             ) from error
 
 
-def _read_segment(segment: _SegmentFile, next_base: Offset | None) -> Iterator[_Batch | LeftOut]:
+def _read_segment(
+    segment: _SegmentFile, next_base: Offset | None
+) -> Iterator[_Batch | SkippedRange]:
     """As `_batches_and_gaps`, for one segment. `next_base` is None for the last one."""
     position = 0
     offset = segment.base_offset
@@ -202,7 +208,7 @@ def _read_segment(segment: _SegmentFile, next_base: Offset | None) -> Iterator[_
         for at, header in scan:
             if scan.is_lost:
                 reason = "all replicas had lost them"
-                yield LeftOut(Offset(header.base_offset), header.next_offset, reason)
+                yield SkippedRange(Offset(header.base_offset), header.next_offset, reason)
             else:
                 yield _Batch(header, segment.read_some(at, header.size_bytes))
         if scan.damage is None:
@@ -214,14 +220,14 @@ def _read_segment(segment: _SegmentFile, next_base: Offset | None) -> Iterator[_
         extent = find_extent(segment, position, offset, next_base) if has_header else None
         if extent is None:
             if next_base is None or next_base > offset:
-                yield LeftOut(offset, next_base, reason)
+                yield SkippedRange(offset, next_base, reason)
             return
         damaged = segment.read_some(position, extent.size_bytes)
         repaired = header_to_skip(damaged, extent, offset, Epoch(0)) + damaged[HEADER_BYTES:]
         if verify_checksum(repaired):
             yield _Batch(peek_header(repaired), repaired)
         else:
-            yield LeftOut(offset, extent.next_offset, reason)
+            yield SkippedRange(offset, extent.next_offset, reason)
         position += extent.size_bytes
         offset = extent.next_offset
 

@@ -150,12 +150,12 @@ def reassign(
     _check_one_action(is_move, throttle == OFF, cancel, list_)
     if if_unchanged_since is not None:
         _check_conditional(connection, names, is_plain=not (throttle or list_ or dry_run))
-    requested = [_named(name) for name in names or []]
+    requested = [_parse_selection(name) for name in names or []]
     if not (list_ or dry_run):
         connection.check_majority()
     rows, brokers = _read(connection, requested, if_unchanged_since)
     if throttle == OFF:
-        _lift(connection, rows, requested, dry_run)
+        _remove_throttles(connection, rows, requested, dry_run)
         return
     if cancel or list_:
         cancels = cancel and not dry_run
@@ -167,20 +167,20 @@ def reassign(
             except UnreachableError:
                 output.note(output.LAST_KNOWN)
         return
-    moves = _planned(rows, brokers, constraints, requested)
-    begun = _begun(rows, moves)
-    _write_plan(moves, format_, len(begun))
-    every = [*moves, *begun]
+    moves = _plan_moves(rows, brokers, constraints, requested)
+    ongoing = _ongoing_moves(rows, moves)
+    _write_plan(moves, format_, len(ongoing))
+    all_moves = [*moves, *ongoing]
     if dry_run or no_wait:
-        _warn_of_obstacles(every, brokers)
+        _warn_of_obstacles(all_moves, brokers)
     if dry_run:
         return
-    with _throttled(connection, rows, every, rate):
-        overdue = [move for move in begun if move.partition.is_overdue]
-        _begin(connection, rows, [*moves, *overdue], if_unchanged_since)
-        if not no_wait and every:
+    with _throttled(connection, rows, all_moves, rate):
+        completable = [move for move in ongoing if move.partition.is_ready_to_complete]
+        _start_moves(connection, rows, [*moves, *completable], if_unchanged_since)
+        if not no_wait and all_moves:
             wait_s = wait_timeout or (WAIT_S if rate is None else THROTTLED_WAIT_S)
-            _wait(connection, every, {row["topic"]: row["topic_id"] for row in rows}, wait_s)
+            _wait(connection, all_moves, {row["topic"]: row["topic_id"] for row in rows}, wait_s)
 
 
 def _check_one_action(*chosen: bool) -> None:
@@ -207,17 +207,19 @@ def _current_moves(
 ) -> list[Row]:
     """Return the rows of the partitions that are moving. With `cancels`, show them as they will be
     after the cancellation."""
-    moving = [row for row in rows if _moves(row)]
+    moving = [row for row in rows if _is_moving(row)]
     if not cancels:
         return moving
     if not moving:
-        _begin(connection, rows, [], if_unchanged_since)
+        _start_moves(connection, rows, [], if_unchanged_since)
         return []
     from klamm_tools.cli import throttle
 
     names = [TopicPartition(row["topic"], row["partition"]) for row in moving]
-    with throttle.cancelled(connection, set(names)):
-        _begin(connection, rows, [Move(_partition(row), ()) for row in moving], if_unchanged_since)
+    with throttle.removed_after_cancel(connection, set(names)):
+        _start_moves(
+            connection, rows, [Move(_partition(row), ()) for row in moving], if_unchanged_since
+        )
     rows, _ = _read(connection, names, if_unchanged_since)
     return rows
 
@@ -249,7 +251,7 @@ def _rate(text: str) -> int:
     return rate
 
 
-def _named(text: str) -> tuple[str, int | None]:
+def _parse_selection(text: str) -> tuple[str, int | None]:
     """Parse TOPIC or TOPIC:PARTITION. The partition is None for the whole topic."""
     topic, colon, number = text.partition(":")
     if not topic or (colon and not (number.isascii() and number.isdigit())):
@@ -330,9 +332,9 @@ async def _clear_completed_moves(client: "KafkaClient", rows: Sequence[Row]) -> 
     the partitions. They look like moves that an unclean election has left incomplete."""
     from klamm_tools.admin_client import reassignments
 
-    overdue = [row for row in rows if _partition(row).is_overdue]
-    ongoing = await reassignments.ongoing(client) if overdue else {}
-    for row in overdue:
+    completable = [row for row in rows if _partition(row).is_ready_to_complete]
+    ongoing = await reassignments.ongoing(client) if completable else {}
+    for row in completable:
         if TopicPartition(row["topic"], row["partition"]) not in ongoing:
             replicas = list(_partition(row).replicas)
             row.update(replicas=replicas, adding_replicas=[], removing_replicas=[])
@@ -360,7 +362,7 @@ def _selected(rows: Sequence[Row], requested: Selection) -> list[Row]:
     ]
 
 
-def _moves(row: Row) -> bool:
+def _is_moving(row: Row) -> bool:
     return bool(row["adding_replicas"] or row["removing_replicas"])
 
 
@@ -371,13 +373,13 @@ def _partition(row: Row) -> Partition:
         row["partition"],
         tuple(replicas),
         isr=tuple(row["isr"]),
-        joining=tuple(row["adding_replicas"]),
-        leaving=tuple(row["removing_replicas"]),
+        adding=tuple(row["adding_replicas"]),
+        removing=tuple(row["removing_replicas"]),
         has_leader=row["leader_id"] != NO_NODE,
     )
 
 
-def _planned(
+def _plan_moves(
     rows: Sequence[Row], brokers: Sequence[Broker], constraints: Constraints, requested: Selection
 ) -> list[Move]:
     if constraints == Constraints():
@@ -397,14 +399,14 @@ def _planned(
     return plan(partitions, brokers, constraints)
 
 
-def _begun(rows: Sequence[Row], moves: Sequence[Move]) -> list[Move]:
+def _ongoing_moves(rows: Sequence[Row], moves: Sequence[Move]) -> list[Move]:
     """Current reassignments that already have the requested replicas."""
     new = {partition for partition, _ in moves}
-    moving = (_partition(row) for row in rows if _moves(row))
+    moving = (_partition(row) for row in rows if _is_moving(row))
     return [Move(partition, partition.replicas) for partition in moving if partition not in new]
 
 
-def _begin(
+def _start_moves(
     connection: Connection,
     rows: Sequence[Row],
     moves: Sequence[Move],
@@ -443,15 +445,17 @@ def _throttled(
         return nullcontext()
     from klamm_tools.cli import throttle
 
-    return throttle.during(connection, moves, rate, {row["topic"] for row in rows})
+    return throttle.applied(connection, moves, rate, {row["topic"] for row in rows})
 
 
-def _lift(connection: Connection, rows: Sequence[Row], requested: Selection, dry_run: bool) -> None:
+def _remove_throttles(
+    connection: Connection, rows: Sequence[Row], requested: Selection, dry_run: bool
+) -> None:
     from klamm_tools.cli import throttle
 
     if any(number is not None for _, number in requested):
         raise typer.BadParameter(f"--throttle {OFF} takes topics, not single partitions")
-    throttle.lift(connection, {row["topic"] for row in rows}, dry_run)
+    throttle.remove_all(connection, {row["topic"] for row in rows}, dry_run)
 
 
 def _obstacles(partitions: Iterable[Partition], brokers: Sequence[Broker]) -> dict[str, Obstacle]:
@@ -466,9 +470,13 @@ def _explain(obstacles: Mapping[str, Obstacle]) -> None:
 
 def _warn_of_obstacles(moves: Sequence[Move], brokers: Sequence[Broker]) -> None:
     """Say which of these moves will be stuck once they have been requested."""
-    started = (partition.towards(replicas) for partition, replicas in moves)
+    started = (partition.reassigned_to(replicas) for partition, replicas in moves)
     # A request completes a move immediately if the awaited replicas are already in sync.
-    _explain(_obstacles((partition for partition in started if not partition.is_overdue), brokers))
+    _explain(
+        _obstacles(
+            (partition for partition in started if not partition.is_ready_to_complete), brokers
+        )
+    )
 
 
 def _wait(
@@ -484,68 +492,71 @@ def _wait(
         CommandError: They take too long, or were changed by another user.
     """
     wanted = {(partition.topic, partition.number): replicas for partition, replicas in moves}
-    now_s = moving_s = time.monotonic()
-    until_s = now_s + wait_s
-    reported = len(wanted)
+    now_s = last_moving_s = time.monotonic()
+    deadline_s = now_s + wait_s
+    reported_count = len(wanted)
     pause_s = POLL_S[0]
     progress = CopyProgress()
-    report_s = now_s + POLL_S[1]
+    next_report_s = now_s + POLL_S[1]
     # The broker's metadata may be behind, and not have a new topic or partition yet.
     absences = Debouncer[tuple[str, int]](PROPAGATION_S)
     blockages = Debouncer[tuple[str, Obstacle]](STUCK_S)
     while True:
         rows, brokers = connection.request(_describe)
         now_s = time.monotonic()
-        found = {
+        current = {
             (row["topic"], row["partition"]): row
             for row in rows
             if row["topic_id"] == topic_ids.get(row["topic"])
         }
-        if deleted := absences.observe((key for key in wanted if key not in found), now_s):
+        if deleted := absences.observe((key for key in wanted if key not in current), now_s):
             topics = sorted({topic for topic, _ in deleted})
             output.note(f"Stopped waiting for deleted topics: {join_names(topics)}.")
             for key in deleted:
                 del wanted[key]
-            reported -= len(deleted)
+            reported_count -= len(deleted)
             progress = CopyProgress()  # Or it would count their replicas as copied.
-        left = [
+        remaining = [
             row
             for key, replicas in wanted.items()
-            if (row := found.get(key)) and (_moves(row) or tuple(row["replicas"]) != replicas)
+            if (row := current.get(key)) and (_is_moving(row) or tuple(row["replicas"]) != replicas)
         ]
-        left_count = len(left) + len(wanted.keys() - found.keys())
-        if wanted and left_count != reported:
-            done = len(wanted) - left_count
-            output.note(f"Completed {done} of {format_count(len(wanted), 'move')}{_awaited(left)}.")
-            reported = left_count
-        if not left_count:
+        remaining_count = len(remaining) + len(wanted.keys() - current.keys())
+        if wanted and remaining_count != reported_count:
+            done = len(wanted) - remaining_count
+            backlog = _backlog_text(remaining)
+            output.note(f"Completed {done} of {format_count(len(wanted), 'move')}{backlog}.")
+            reported_count = remaining_count
+        if not remaining_count:
             return
-        obstacles = _obstacles(map(_partition, left), brokers)
+        obstacles = _obstacles(map(_partition, remaining), brokers)
         _explain(dict(blockages.observe(obstacles.items(), now_s)))
-        if now_s >= report_s and len(obstacles) < len(left):
-            _report(connection, left, progress)
-            report_s = time.monotonic() + REPORT_S
-        if not left or any(map(_moves, left)):
-            moving_s = now_s
-        elif now_s - moving_s > PROPAGATION_S:
-            name = f"{left[0]['topic']}-{left[0]['partition']}"
-            raise CommandError(f"{name} is on {left[0]['replicas']}: someone else has moved it.")
-        if now_s > until_s:
+        if now_s >= next_report_s and len(obstacles) < len(remaining):
+            _report(connection, remaining, progress)
+            next_report_s = time.monotonic() + REPORT_S
+        if not remaining or any(map(_is_moving, remaining)):
+            last_moving_s = now_s
+        elif now_s - last_moving_s > PROPAGATION_S:
+            name = f"{remaining[0]['topic']}-{remaining[0]['partition']}"
+            raise CommandError(
+                f"{name} is on {remaining[0]['replicas']}: someone else has moved it."
+            )
+        if now_s > deadline_s:
             _explain(obstacles)
             raise CommandError(
-                f"{left_count} of {format_count(len(wanted), 'move')} did not complete within "
-                f"{wait_s:g} s{_awaited(left)}. Moves continue in the background: `klamm "
+                f"{remaining_count} of {format_count(len(wanted), 'move')} did not complete within "
+                f"{wait_s:g} s{_backlog_text(remaining)}. Moves continue in the background: `klamm "
                 "reassign --list` shows them, and --cancel cancels them."
             )
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, POLL_S[1])
 
 
-def _report(connection: Connection, left: Sequence[Row], progress: CopyProgress) -> None:
+def _report(connection: Connection, remaining: Sequence[Row], progress: CopyProgress) -> None:
     """Print the progress of the copies, unless the brokers do not currently report it to this
     user."""
     with suppress(ApiError, UnreachableError):
-        sizes = connection.request(lambda client: _sizes(client, left))
+        sizes = connection.request(lambda client: _sizes(client, remaining))
         if sentence := progress.observe(sizes, time.monotonic()):
             output.note(sentence)
 
@@ -563,25 +574,25 @@ async def _sizes(client: "KafkaClient", rows: Sequence[Row]) -> "dict[Replica, S
     }
     found = await log_dirs(client, set(sources).union(*sources.values()))
     sizes: dict[Replica, Sizes | None] = dict.fromkeys(sources)
-    for replica, complete in sources.items():
-        totals = [found[source].size_bytes for source in complete if source in found]
+    for replica, in_sync in sources.items():
+        totals = [found[source].size_bytes for source in in_sync if source in found]
         if totals and replica in found:
             sizes[replica] = Sizes(max(totals), found[replica].size_bytes)
     return sizes
 
 
-def _awaited(left: Sequence[Row]) -> str:
+def _backlog_text(remaining: Sequence[Row]) -> str:
     """The broker with the most partitions to copy, as the end of a sentence."""
-    joining = Counter(
-        broker for row in left for broker in set(row["adding_replicas"]) - set(row["isr"])
+    adding = Counter(
+        broker for row in remaining for broker in set(row["adding_replicas"]) - set(row["isr"])
     )
     return "".join(
         f"; broker-{id_} has {format_count(count, 'partition')} to copy"
-        for id_, count in joining.most_common(1)
+        for id_, count in adding.most_common(1)
     )
 
 
-def _write_plan(moves: Sequence[Move], format_: Output, begun: int) -> None:
+def _write_plan(moves: Sequence[Move], format_: Output, ongoing_count: int) -> None:
     rows = [
         {
             "topic": partition.topic,
@@ -597,8 +608,8 @@ def _write_plan(moves: Sequence[Move], format_: Output, begun: int) -> None:
         output.write_table(
             ("TOPIC", "PARTITION", "FROM", "TO"), [list(row.values()) for row in rows]
         )
-    if begun:
-        subject = "1 move is" if begun == 1 else f"{begun} moves are"
+    if ongoing_count:
+        subject = "1 move is" if ongoing_count == 1 else f"{ongoing_count} moves are"
         output.note(f"{subject} already in progress.")
     elif not rows:
         output.note("There is nothing to move.")

@@ -79,8 +79,8 @@ def produce(
     echo 'alice:3 apples' | klamm produce orders --key-separator :
     klamm produce orders --partition 3 --from-log data/orders-3.0-stray
     """
-    _check_word("--acks", acks, ("all", "-1", "1", "0"))
-    _check_word("--compression", compression, ("none", "gzip", "snappy", "lz4", "zstd"))
+    _check_choice("--acks", acks, ("all", "-1", "1", "0"))
+    _check_choice("--compression", compression, ("none", "gzip", "snappy", "lz4", "zstd"))
     if from_log is not None and key_separator is not None:
         raise typer.BadParameter("--from-log and --key-separator are mutually exclusive")
     servers, security = connection.for_librdkafka()
@@ -123,7 +123,7 @@ def _report(
 def _left_out_json(files: "PartitionFiles") -> dict[str, Any]:
     parts = [
         {"start_offset": part.start, "end_offset": part.end, "reason": part.reason}
-        for part in files.left_out()
+        for part in files.skipped_ranges()
     ]
     return {"log_start_offset": files.log_start_offset, "left_out": parts}
 
@@ -131,7 +131,7 @@ def _left_out_json(files: "PartitionFiles") -> dict[str, Any]:
 def _note_left_out(files: "PartitionFiles") -> None:
     if files.log_start_offset:
         output.note(f"Left out offsets before {files.log_start_offset}: they were deleted.")
-    parts = files.left_out()
+    parts = files.skipped_ranges()
     for part in parts:
         output.note(f"Left out {part}.")
     if parts:
@@ -253,6 +253,6 @@ def _text(value: bytes | str | None) -> str | None:
     return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
-def _check_word(option: str, value: str, allowed: tuple[str, ...]) -> None:
+def _check_choice(option: str, value: str, allowed: tuple[str, ...]) -> None:
     if value not in allowed:
         raise typer.BadParameter(f"{option} must be one of {', '.join(allowed)}, got {value!r}")

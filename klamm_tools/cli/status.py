@@ -113,8 +113,8 @@ def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> 
         typer.echo()
         _write_nodes(cluster)
     if cluster["offset"] is not None:
-        usual = {state.default_directory(secure=secure) for secure in (False, True)}
-        where = "" if directory is None or directory in usual else f" in {directory}"
+        default_directories = {state.default_directory(secure=secure) for secure in (False, True)}
+        where = "" if directory is None or directory in default_directories else f" in {directory}"
         typer.echo(
             f"Cluster {cluster['cluster_id']}{where} has "
             f"{format_count(cluster['topics'], 'topic')}, "
@@ -211,7 +211,7 @@ def _replicas(quorum: QuorumStatus) -> "list[ReplicaState]":
 def _quorum_json(quorum: QuorumStatus, other_notes: list[str]) -> dict[str, Any]:
     has_leader = quorum.state is QuorumState.LEADER
     description = quorum.leader_description
-    heard = {row.node_id: row for row in _replicas(quorum) if row.is_heard}
+    heard_from = {row.node_id: row for row in _replicas(quorum) if row.is_heard}
     controllers = []
     for row in quorum.controllers:
         is_stopped = row.state in (ControllerState.PAUSED, ControllerState.DOWN)
@@ -222,8 +222,11 @@ def _quorum_json(quorum: QuorumStatus, other_notes: list[str]) -> dict[str, Any]
                 "grpc": row.address,
                 "state": row.state,
                 "active": None if is_unknown else row.state is ControllerState.ACTIVE,
-                "offline": is_stopped or (None if description is None else row.id not in heard),
-                "records_behind": heard[row.id].records_behind if row.id in heard else None,
+                "offline": is_stopped
+                or (None if description is None else row.id not in heard_from),
+                "records_behind": heard_from[row.id].records_behind
+                if row.id in heard_from
+                else None,
             }
         )
     return {

@@ -23,7 +23,7 @@ class Cause(Enum):
     LAGGING_REPLICA = auto()
     """The move removes more replicas than it adds, and an old one that stays is not in sync."""
     UNCLEAN_ELECTION = auto()
-    """See `Partition.is_overdue`."""
+    """See `Partition.is_ready_to_complete`."""
 
 
 class Obstacle(NamedTuple):
@@ -40,16 +40,16 @@ def obstacle_of(partition: Partition, available: Collection[int]) -> Obstacle | 
     The result is None if there is no reassignment, or if it only waits for copies to finish.
     `available` has the ids of the brokers that are not fenced.
     """
-    if not partition.awaited:
+    if not partition.awaited_replicas:
         return None
     if not partition.has_leader:
         return Obstacle(Cause.NO_LEADER)
-    if partition.is_overdue:
+    if partition.is_ready_to_complete:
         return Obstacle(Cause.UNCLEAN_ELECTION)
-    missing = sorted(set(partition.awaited) - set(partition.isr))
+    missing = sorted(set(partition.awaited_replicas) - set(partition.isr))
     if unavailable := tuple(broker for broker in missing if broker not in available):
         return Obstacle(Cause.UNAVAILABLE_BROKER, unavailable)
-    if lagging := tuple(broker for broker in missing if broker not in partition.joining):
+    if lagging := tuple(broker for broker in missing if broker not in partition.adding):
         return Obstacle(Cause.LAGGING_REPLICA, lagging)
     return None
 

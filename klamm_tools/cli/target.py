@@ -58,7 +58,7 @@ class WithoutMajority(Enum):
     """The command reports that within seconds."""
     WAIT = auto()
     """It waits until its timeout, unless too many controllers of a local cluster are down."""
-    GO_ON = auto()
+    PROCEED = auto()
     """It needs no majority."""
 
 
@@ -107,10 +107,10 @@ class Target:
             number = text
         if NODE_ID.fullmatch(number) and int(number) < 2**31:
             return int(number)
-        there = ", ".join(f"{name} ({node_id})" for name, node_id in known.items())
-        there = f"; the known controllers are {there}" if there else ""
+        hint = ", ".join(f"{name} ({node_id})" for name, node_id in known.items())
+        hint = f"; the known controllers are {hint}" if hint else ""
         raise typer.BadParameter(
-            f"{option} must be a controller's node.id or name, got {text}{there}"
+            f"{option} must be a controller's node.id or name, got {text}{hint}"
         )
 
 
@@ -128,18 +128,18 @@ def find(
         UnreachableError: There is no such cluster.
         CommandError: `command_config` cannot be read.
     """
-    return secured(_find(directory, controller, bootstrap_server), command_config)
+    return with_command_config(_find(directory, controller, bootstrap_server), command_config)
 
 
-def secured(found: Target, command_config: Path | None) -> Target:
+def with_command_config(target: Target, command_config: Path | None) -> Target:
     """The same target with the security settings of a file.
 
     Raises:
         CommandError: The file cannot be read.
     """
     if command_config is None:
-        return found
-    return replace(found, security=credentials.read_client_security(command_config))
+        return target
+    return replace(target, security=credentials.read_client_security(command_config))
 
 
 def _find(directory: Path | None, controller: str | None, bootstrap_server: str | None) -> Target:
@@ -231,11 +231,11 @@ def call_controllers(
         UnreachableError: No controller responds in time.
         WrongClusterError: The addresses lead to another cluster, or to different ones.
     """
-    network = network.to(target.security, target.identity())
+    network = network.for_cluster(target.security, target.identity())
     addresses: Sequence[str] = target.controllers
     if not addresses:
         addresses, identity = network.find_controllers(target.bootstrap_servers, timeout_s)
-        network = network.to(target.security, identity)
+        network = network.for_cluster(target.security, identity)
     # The client compares its addresses before its own changes, but most go through a broker.
     may_disagree = target.directory is None and len(target.controllers) > 1
 
@@ -246,14 +246,14 @@ def call_controllers(
             async with asyncio.timeout(
                 (at_most_s or timeout_s) + 1
             ):  # The request's own error is more helpful.
-                if may_disagree and without_majority is not WithoutMajority.GO_ON:
+                if may_disagree and without_majority is not WithoutMajority.PROCEED:
                     await controllers.identify(round(timeout_s * 1_000))
                 return await work(controllers)
         except (TimeoutError, UnreachableError) as error:
             if isinstance(error, HandshakeError):
                 raise  # The message says what to do.
-            why = await diagnosis.explain(network, addresses, target.directory, timeout_s)
-            raise why from None
+            explained = await diagnosis.explain(network, addresses, target.directory, timeout_s)
+            raise explained from None
         finally:
             await controllers.close()
 
@@ -269,7 +269,7 @@ def check_majority(
     Raises:
         UnreachableError: The quorum has no majority.
     """
-    network = network.to(target.security, target.identity())
+    network = network.for_cluster(target.security, target.identity())
     if target.controllers:
         with suppress(HandshakeError):  # The user's settings may be valid only for brokers.
             network.run(
@@ -292,7 +292,7 @@ async def _check_controllers(
             await network.check_listening(addresses)
         if network.check_controllers is not None:
             await network.check_controllers(addresses)
-    elif without_majority is not WithoutMajority.GO_ON:
+    elif without_majority is not WithoutMajority.PROCEED:
         await diagnosis.check_not_down(network, addresses, target.directory)
     if without_majority is WithoutMajority.FAIL:
         await diagnosis.check_majority(network, addresses, target.directory, timeout_s)
@@ -323,7 +323,7 @@ def brokers(
     from klamm_tools.admin_client import same_cluster
 
     if target.bootstrap_servers:
-        lookups.run(_check_brokers(network.to(target.security), target))
+        lookups.run(_check_brokers(network.for_cluster(target.security), target))
         servers = _active_first(network, target)
         return same_cluster.Brokers(
             servers, target.security, target.identity(), timeout_s=timeout_s
@@ -377,7 +377,7 @@ def _active_first(network: Network, target: Target) -> str:
 
     from klamm.v1 import metadata_pb2 as pb
 
-    network = network.to(target.security, target.identity())
+    network = network.for_cluster(target.security, target.identity())
 
     async def active_ids() -> set[int]:
         controllers = network.connect(target.controllers)

@@ -39,7 +39,7 @@ Values = dict[str, str | None]
 NO_RATES: Values = {side.rate_key: None for side in Side}
 NO_LISTS: Values = {side.replicas_key: None for side in Side}
 
-_LIFT = "`klamm reassign --throttle off`"
+_THROTTLE_OFF = "`klamm reassign --throttle off`"
 
 
 class Entry(NamedTuple):
@@ -97,7 +97,7 @@ class Changes(NamedTuple):
     brokers: dict[int, Values]
 
 
-def taken_over(cluster: Cluster, partitions: Collection[TopicPartition]) -> Throttle:
+def adopt_throttle(cluster: Cluster, partitions: Collection[TopicPartition]) -> Throttle:
     """Adopt the throttle of whichever of these partitions are moving."""
     entries = {
         entry
@@ -107,18 +107,18 @@ def taken_over(cluster: Cluster, partitions: Collection[TopicPartition]) -> Thro
     return Throttle(entries, {entry.broker: NO_RATES for entry in entries}, cluster.topic_ids)
 
 
-def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Changes]:
+def plan_throttle(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Changes]:
     """Throttle these moves, which may be in progress already, to `rate` bytes per second.
 
     Raises:
         CommandError: A topic's list would be too long.
     """
-    throttle = taken_over(cluster, copies)
+    throttle = adopt_throttle(cluster, copies)
     wanted = _entries(copies)
     added = {entry for entry in wanted if not cluster.is_listed(entry)}
-    in_moves = taken_over(cluster, cluster.copies).former_rates
+    rates_of_moves = adopt_throttle(cluster, cluster.copies).former_rates
     brokers = sorted({entry.broker for entry in wanted} & cluster.rates.keys())
-    former_rates = {broker: in_moves.get(broker, cluster.rates[broker]) for broker in brokers}
+    former_rates = {broker: rates_of_moves.get(broker, cluster.rates[broker]) for broker in brokers}
     rates: Values = dict.fromkeys(NO_RATES, str(rate))
     lists = _changed_lists(cluster, added, is_added=True)
     for topic, values in lists.items():
@@ -135,7 +135,7 @@ def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Chan
     )
 
 
-def released(cluster: Cluster, throttle: Throttle) -> Changes:
+def plan_release(cluster: Cluster, throttle: Throttle) -> Changes:
     """Undo a throttle, except where a move in progress still needs it."""
     done = {entry for entry in throttle.entries if entry.partition not in cluster.copies}
     busy = {entry.broker for entry in _entries(cluster.copies) if cluster.is_listed(entry)}
@@ -147,7 +147,7 @@ def released(cluster: Cluster, throttle: Throttle) -> Changes:
     return Changes(_changed_lists(cluster, done, is_added=False), rates)
 
 
-def lifted(cluster: Cluster, names: Collection[str]) -> Changes:
+def plan_remove_all(cluster: Cluster, names: Collection[str]) -> Changes:
     """Remove these topics' lists, whoever set them, and the rates of brokers that no other topic
     lists."""
     lists = {key: replicas for key, replicas in cluster.lists.items() if str(replicas)}
@@ -187,7 +187,7 @@ def _changed_lists(cluster: Cluster, entries: Iterable[Entry], is_added: bool) -
 
 
 @contextmanager
-def during(
+def applied(
     connection: Connection, moves: Iterable[Move], rate: int, selected: set[str]
 ) -> Iterator[None]:
     """Throttle these moves while the block starts them and waits for them. Afterwards, even after
@@ -200,7 +200,7 @@ def during(
         ongoing = cluster.copies.get(name)
         sources = frozenset(partition.replicas) if ongoing is None else ongoing.sources
         copies[name] = reassignments.Move(sources, frozenset(replicas) - sources)
-    throttle, changes = imposed(cluster, copies, rate)
+    throttle, changes = plan_throttle(cluster, copies, rate)
     for broker, former_rates in sorted(throttle.former_rates.items()):
         for key, value in former_rates.items():
             if value is not None:
@@ -213,20 +213,20 @@ def during(
 
 
 @contextmanager
-def cancelled(connection: Connection, partitions: set[TopicPartition]) -> Iterator[None]:
+def removed_after_cancel(connection: Connection, partitions: set[TopicPartition]) -> Iterator[None]:
     """Remove these moves' throttle after the block has cancelled them. No particular broker is
     contacted before that, because a move is often cancelled when one is unreachable."""
     throttle = Throttle(set(), {}, {})
     with suppress(ApiError):  # A user may have the right to cancel, but not to see configs.
-        throttle = taken_over(connection.request(_describe_without_rates), partitions)
+        throttle = adopt_throttle(connection.request(_describe_without_rates), partitions)
     yield
     if throttle.entries:
         _release(connection, throttle, set())
 
 
-def lift(connection: Connection, names: set[str], dry_run: bool) -> None:
-    """Remove all throttles of these topics; see `lifted`."""
-    changes = lifted(connection.request(_describe), names)
+def remove_all(connection: Connection, names: set[str], dry_run: bool) -> None:
+    """Remove all throttles of these topics; see `plan_remove_all`."""
+    changes = plan_remove_all(connection.request(_describe), names)
     owners = [f"topic {topic}" for topic in changes.topics]
     owners += [f"broker-{broker}" for broker in sorted(changes.brokers)]
     if not owners:
@@ -243,15 +243,15 @@ def _release(connection: Connection, throttle: Throttle, selected: set[str]) -> 
     try:
         cluster = connection.request(_describe)
         throttle = throttle.without_deleted_topics(cluster)
-        changes = released(cluster, throttle)
+        changes = plan_release(cluster, throttle)
         connection.request(partial(_apply, changes))
     except KlammError:
-        output.note(f"The throttle could not be removed: use {_LIFT}.")
+        output.note(f"The throttle could not be removed: use {_THROTTLE_OFF}.")
         raise
     if any(entry.partition in cluster.copies for entry in throttle.entries):
         output.note(
             "The moves continue, and so does their throttle. `klamm reassign --throttle RATE` "
-            f"waits for them and removes it; if they have completed by then, use {_LIFT}."
+            f"waits for them and removes it; if they have completed by then, use {_THROTTLE_OFF}."
         )
         return
     if changes.topics or changes.brokers:
@@ -261,11 +261,14 @@ def _release(connection: Connection, throttle: Throttle, selected: set[str]) -> 
             output.note(f"broker-{broker} keeps its rate, because moves in progress need it.")
         else:
             output.note(
-                f"broker-{broker} is not available. When it is back, {_LIFT} removes its rate."
+                f"broker-{broker} is not available. When it is back, {_THROTTLE_OFF} removes its "
+                "rate."
             )
     others = {entry.partition for entry in cluster.entries() - throttle.entries}
     if left := sorted({partition.topic for partition in others - cluster.copies.keys()} & selected):
-        output.note(f"An earlier throttle is still set on {', '.join(left)}: {_LIFT} removes it.")
+        output.note(
+            f"An earlier throttle is still set on {', '.join(left)}: {_THROTTLE_OFF} removes it."
+        )
 
 
 async def _describe(client: KafkaClient) -> Cluster:
@@ -283,11 +286,11 @@ async def _describe(client: KafkaClient) -> Cluster:
 async def _describe_without_rates(client: KafkaClient) -> Cluster:
     metadata = await client.metadata()
     topic_ids = {str(topic.name): topic.topic_id for topic in metadata.topics}
-    of_topics = await configs.describe_topics(
+    topic_configs = await configs.describe_topics(
         client, sorted(topic_ids), list(NO_LISTS), if_exists=True
     )
     lists = {}
-    for topic, entries in of_topics.items():
+    for topic, entries in topic_configs.items():
         values = {config.name: config.value for config in entries}
         for side in Side:
             lists[topic, side] = ThrottledReplicas.parse(values.get(side.replicas_key) or "")

@@ -303,7 +303,7 @@ def delete(
     connection.request(work)
 
 
-def moving(partition: dict[str, Any]) -> str:
+def _reassignment_text(partition: dict[str, Any]) -> str:
     """Describe a reassignment: which brokers join and leave. Empty if there is none."""
     ends = (("to", "adding_replicas"), ("away from", "removing_replicas"))
     return ", ".join(
@@ -329,7 +329,7 @@ def _write_partitions(topics: list[dict[str, Any]]) -> None:
             name = f"{topic['name']}-{partition['partition']}"
             if partition["offline_reason"]:
                 output.note(f"{name}: {partition['offline_reason']}.")
-            if moves := moving(partition):
+            if moves := _reassignment_text(partition):
                 output.note(f"{name} is being moved {moves}.")
     if any(topic["partitions"] for topic in topics):
         output.note(f"As of metadata offset {topics[0]['metadata_offset']}.")
@@ -355,5 +355,5 @@ def _write(rows: list[dict[str, Any]], format_: Output, *, single: bool = False)
         output.write_json(rows[0] if single else rows)
         return
     columns = list(rows[0]) if rows else ["name"]
-    heads = [column.replace("_", " ").upper() for column in columns]
-    output.write_table(heads, [[row[key] for key in columns] for row in rows])
+    headings = [column.replace("_", " ").upper() for column in columns]
+    output.write_table(headings, [[row[key] for key in columns] for row in rows])

@@ -42,8 +42,8 @@ def tour(
     from klamm_tools.cli.tour_script import Tour
     from klamm_tools.local_cluster import lifecycle
 
-    where = directory or Path(tempfile.mkdtemp(prefix="klamm-tour-"))
-    request = lifecycle.Request(directory=where.absolute(), base_port=base_port)
+    cluster_dir = directory or Path(tempfile.mkdtemp(prefix="klamm-tour-"))
+    request = lifecycle.Request(directory=cluster_dir.absolute(), base_port=base_port)
     is_kept = directory is not None
     try:
         if no_tour:
@@ -53,8 +53,8 @@ def tour(
     except TimeoutError as error:
         raise CommandError(f"The tour ended early: {error}") from error
     except KlammError as error:
-        is_kept = is_kept or where.name in str(error)  # The message refers to a node's log.
+        is_kept = is_kept or cluster_dir.name in str(error)  # The message refers to a node's log.
         raise
     finally:
         if not is_kept:
-            shutil.rmtree(where, ignore_errors=True)
+            shutil.rmtree(cluster_dir, ignore_errors=True)

@@ -90,7 +90,7 @@ class Tour:
             state.remember(self._request.directory)
             took_ms = self._clock.monotonic_ms() - began_ms
             self._print(f"3 controllers and 3 brokers started in {took_ms:,} ms.")
-            await self._show(supervisor.harness)
+            await self._run_steps(supervisor.harness)
             if self._leave:
                 supervisor.stop()
             else:
@@ -100,7 +100,7 @@ class Tour:
         await supervisor.run(lambda _: None, on_up)
         self._console.print("The cluster is down.")
 
-    async def _show(self, harness: Harness) -> None:
+    async def _run_steps(self, harness: Harness) -> None:
         topic = await self._create_topic(harness)
         check = Check(topic, TRAFFIC)
         group = ConsumerGroup(topic)
@@ -121,15 +121,15 @@ class Tour:
             self._show_group(group)
             await self._show_leaders(controllers)
             dead_controller = await self._kill_controller(harness, controllers)
-            await self._more_records(check)
+            await self._wait_for_more_records(check)
             dead_broker = await self._lose_broker(harness, controllers, check, freeze=False)
-            await self._more_records(check)
+            await self._wait_for_more_records(check)
             self._show_group(group)
             await self._bring_back(harness, (dead_controller, dead_broker))
-            await self._more_records(check)
+            await self._wait_for_more_records(check)
             frozen_broker = await self._lose_broker(harness, controllers, check, freeze=True)
             await self._bring_back(harness, (frozen_broker,))
-            await self._more_records(check)
+            await self._wait_for_more_records(check)
             await self._lose_majority(harness, controllers, check)
             check.stop.set()
             await checking
@@ -200,7 +200,7 @@ class Tour:
         await asyncio.gather(*(nodes.kill(harness, victim) for victim in victims))
         before = check.acknowledged_count
         await self._check_change_is_refused(harness)
-        await self._more_records(check)
+        await self._wait_for_more_records(check)
         self._print(
             f"kill -9 {' and '.join(victims)}, the majority: a new topic was refused, but "
             f"[bold]{check.acknowledged_count - before:,} more records[/bold] were "
@@ -303,16 +303,16 @@ class Tour:
 
     async def _until_writable(self, check: Check) -> None:
         """Wait until every partition has acknowledged a record that is sent from now on."""
-        unsent = [(each.history.acknowledged, each.history.sent) for each in check.partitions]
+        baselines = [(each.history.acknowledged, each.history.sent) for each in check.partitions]
         await self._until(
             lambda: all(
                 any(span.stop > number for span in acknowledged.ranges)
-                for acknowledged, number in unsent
+                for acknowledged, number in baselines
             ),
             "every partition to accept writes",
         )
 
-    async def _more_records(self, check: Check) -> None:
+    async def _wait_for_more_records(self, check: Check) -> None:
         """Wait for more records, so that there is something to lose."""
         wanted = check.acknowledged_count + RECORDS_BETWEEN_FAULTS
         await self._until(
@@ -344,8 +344,8 @@ class Tour:
 
     def _print(self, sentence: str) -> None:
         """Print a sentence. Lines are wrapped only in a terminal."""
-        whole = not self._console.is_terminal
-        self._console.print(f"[green]▸[/green] {sentence}", soft_wrap=whole)
+        is_piped = not self._console.is_terminal
+        self._console.print(f"[green]▸[/green] {sentence}", soft_wrap=is_piped)
 
     def _show_commands(self, cluster: LocalCluster) -> None:
         self._console.print()
@@ -380,7 +380,7 @@ async def _start(harness: Harness, node: str) -> None:
 
 def _command() -> str:
     """The command to suggest. With `make run`, `klamm` may not be on the path."""
-    called = sys.argv[0]
-    if shutil.which("klamm") is not None or Path(called).name != "klamm":
+    program = sys.argv[0]
+    if shutil.which("klamm") is not None or Path(program).name != "klamm":
         return "klamm"
-    return called
+    return program

@@ -169,7 +169,7 @@ async def _connect_to_controllers(
     brokers = topic.brokers
     if not brokers.identity.cluster_uid:  # Apache Kafka has none.
         raise UnreachableError("The cluster has no Klamm controllers.")
-    network = connection.network.to(brokers.security, brokers.identity)
+    network = connection.network.for_cluster(brokers.security, brokers.identity)
 
     async def find() -> Sequence[str]:
         find_controllers = partial(network.find_controllers, brokers.servers, connection.timeout_s)

@@ -76,59 +76,59 @@ class Session:
     async def run(self) -> report.Report:
         """Run the check to its end. The first Ctrl-C starts the final read; the second ends it."""
         loop = asyncio.get_running_loop()
-        running = asyncio.create_task(self._check.run())
-        timing = asyncio.create_task(self._time_traffic())
+        check_task = asyncio.create_task(self._check.run())
+        timer_task = asyncio.create_task(self._time_traffic())
         for number in _STOP_SIGNALS:
-            loop.add_signal_handler(number, self._on_signal, running)
+            loop.add_signal_handler(number, self._on_signal, check_task)
         try:
-            while not running.done():
-                await asyncio.wait([running], timeout=TICK_S)
+            while not check_task.done():
+                await asyncio.wait([check_task], timeout=TICK_S)
                 self._show_interruptions()
-                self._show_delays(is_urgent=running.done())
-                if running.done():
+                self._show_delays(is_urgent=check_task.done())
+                if check_task.done():
                     break  # The report gives the remaining obstacles, and nothing waits any more.
                 self._show_errors()
                 self._show_metadata_problems()
                 self._show_progress()
         finally:
-            timing.cancel()
+            timer_task.cancel()
             for number in _STOP_SIGNALS:
                 loop.remove_signal_handler(number)
                 # Only the report and a bounded cleanup remain, and the exit status must survive.
                 signal.signal(number, signal.SIG_IGN)
             self._write("")
         with suppress(asyncio.CancelledError):
-            running.result()
+            check_task.result()
         return self._check.report()
 
     async def _time_traffic(self) -> None:
         """Say when the user can start breaking things, and stop the traffic after the duration."""
-        ending = f"Press Ctrl-C for the verdict, or wait {self._duration_s:,g} s."
+        stop_hint = f"Press Ctrl-C for the verdict, or wait {self._duration_s:,g} s."
         async with asyncio.TaskGroup() as tasks:
-            starting = tasks.create_task(self._announce_start(ending))
+            starting = tasks.create_task(self._announce_start(stop_hint))
             await asyncio.wait([starting], timeout=self._start_timeout_s)
             if (silent := self._silent_partitions()) and not self._check.stop.is_set():
                 self._print(
-                    f"Still waiting for records in {report.partition_names(silent)}. {ending}"
+                    f"Still waiting for records in {report.partition_names(silent)}. {stop_hint}"
                 )
             await asyncio.sleep(self._duration_s)
             self._stop_traffic()
 
-    async def _announce_start(self, ending: str) -> None:
+    async def _announce_start(self, stop_hint: str) -> None:
         while not self._check.stop.is_set():
             if not self._silent_partitions():
-                self._print(f"Records are flowing, so you can break things now. {ending}")
+                self._print(f"Records are flowing, so you can break things now. {stop_hint}")
                 return
             await asyncio.sleep(TICK_S)
 
     def _silent_partitions(self) -> list[int]:
         return [check.partition for check in self._check.partitions if not check.is_flowing]
 
-    def _on_signal(self, running: asyncio.Task[None]) -> None:
+    def _on_signal(self, check_task: asyncio.Task[None]) -> None:
         if self._stopped_ms is None:
             self._stop_traffic()
         elif self._check.elapsed_ms() - self._stopped_ms >= REPEATED_SIGNAL_MS:
-            running.cancel()
+            check_task.cancel()
 
     def _stop_traffic(self) -> None:
         if self._stopped_ms is None:
@@ -163,7 +163,7 @@ class Session:
 
     def _show_errors(self) -> None:
         errors = dict(self._check.take_producer_errors())
-        for names, reason in report.by_reason(_new_problems(errors, self._producer_errors)):
+        for names, reason in report.by_reason(_take_new_problems(errors, self._producer_errors)):
             self._print(f"Restarting the producer for {names}: {reason}.")
         obstacles = {
             (check.partition, check.reader.obstacle)
@@ -171,7 +171,7 @@ class Session:
             if check.reader.obstacle is not None
         }
         for names, reason in report.by_reason(sorted(obstacles - self._obstacles)):
-            self._print(self._waiting(names, reason))
+            self._print(self._waiting_text(names, reason))
         self._obstacles |= obstacles
 
     def _show_metadata_problems(self) -> None:
@@ -184,9 +184,9 @@ class Session:
                 "metadata, so the check will fail."
             )
         if metadata.obstacle is not None:
-            self._print_once(self._waiting("the quorum", metadata.obstacle))
+            self._print_once(self._waiting_text("the quorum", metadata.obstacle))
 
-    def _waiting(self, subject: str, reason: str) -> str:
+    def _waiting_text(self, subject: str, reason: str) -> str:
         timeout_s = self._check.options.recovery_timeout_s
         return f"Waiting for {subject} to recover, for up to {timeout_s:g} s: {reason}."
 
@@ -229,8 +229,8 @@ class Session:
             typer.echo(f"{_CLEAR_LINE if self._is_terminal else ''}{text}", err=True, nl=False)
 
 
-def _new_problems(problems: dict[int, str], printed: dict[int, str]) -> list[tuple[int, str]]:
+def _take_new_problems(problems: dict[int, str], printed: dict[int, str]) -> list[tuple[int, str]]:
     """Return the (partition, reason) pairs that `printed` lacks, and add them to it."""
-    news = sorted(problems.items() - printed.items())
-    printed.update(news)
-    return news
+    new = sorted(problems.items() - printed.items())
+    printed.update(new)
+    return new

@@ -121,11 +121,11 @@ def _write_controllers(status: QuorumStatus) -> None:
 
     rows = []
     for controller in status.controllers:
-        own = controller.to_json()
+        fields = controller.to_json()
         rows.append(
             (
-                *(controller.name, controller.id, wording.role(controller), own["epoch"]),
-                *(name(own["voted_for"]), name(own["leader_id"]), own["log_end_offset"]),
+                *(controller.name, controller.id, wording.role(controller), fields["epoch"]),
+                *(name(fields["voted_for"]), name(fields["leader_id"]), fields["log_end_offset"]),
                 controller.address or None,
             )
         )
@@ -289,9 +289,9 @@ def _voters_json(response: "quorum.DescribeQuorumResponse") -> list[dict[str, An
             "endpoints": [],
         }
         if voter.node_id in voters and voters[voter.node_id].HasField("endpoint"):
-            at = voters[voter.node_id].endpoint
-            name = at.name or "CONTROLLER"
-            row["endpoints"] = [f"{name}://{format_address(at.host, at.port)}"]
+            endpoint = voters[voter.node_id].endpoint
+            name = endpoint.name or "CONTROLLER"
+            row["endpoints"] = [f"{name}://{format_address(endpoint.host, endpoint.port)}"]
         shown.append(row)
     return shown
 
@@ -306,13 +306,13 @@ def _max_follower_lag(response: "quorum.DescribeQuorumResponse") -> tuple[int, i
     leader = _leading_replica(response)
     if leader is None:
         return -1, -1
-    last = min(response.current_voters, key=lambda voter: voter.log_end_offset)
-    lag = leader.log_end_offset - last.log_end_offset
-    if last is leader or lag == 0:
+    slowest = min(response.current_voters, key=lambda voter: voter.log_end_offset)
+    lag = leader.log_end_offset - slowest.log_end_offset
+    if slowest is leader or lag == 0:
         return lag, 0
-    known = leader.last_caught_up_timestamp_ms >= 0 and last.last_caught_up_timestamp_ms >= 0
-    behind_ms = leader.last_caught_up_timestamp_ms - last.last_caught_up_timestamp_ms
-    return lag, behind_ms if known else -1
+    is_known = leader.last_caught_up_timestamp_ms >= 0 and slowest.last_caught_up_timestamp_ms >= 0
+    behind_ms = leader.last_caught_up_timestamp_ms - slowest.last_caught_up_timestamp_ms
+    return lag, behind_ms if is_known else -1
 
 
 def _time_and_age(now_ms: int, timestamp_ms: int) -> str:

@@ -74,9 +74,9 @@ def _controller_text(controller: ControllerStatus, names: Names, now: datetime) 
         return f"{controller.name} ({controller.state}): its events are unknown"
     lines = [controller.name if entries else f"{controller.name}: no events since it started"]
     for entry in entries:
-        line = f"  {output.clock(entry.first_ms, now)}  {describe_event(entry.event, names)}"
+        line = f"  {output.time_text(entry.first_ms, now)}  {describe_event(entry.event, names)}"
         if entry.count > 1:
-            line += f" ({entry.count} times, last at {output.clock(entry.last_ms, now)})"
+            line += f" ({entry.count} times, last at {output.time_text(entry.last_ms, now)})"
         lines.append(line)
     return "\n".join(lines)
 

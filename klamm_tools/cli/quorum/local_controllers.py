@@ -42,8 +42,8 @@ def add(network: Network, directory: Path, timeout_s: float, write: Write) -> No
     from klamm.v1 import records_pb2 as records
     from klamm_tools.local_cluster import lifecycle
 
-    known = _describe(network, target.in_directory(directory), timeout_s)
-    node_id = _unused({voter.voter_id for voter in known.voters}, directory)
+    description = _describe(network, target.in_directory(directory), timeout_s)
+    node_id = _unused_id({voter.voter_id for voter in description.voters}, directory)
     name = controller_name(node_id)
     lifecycle.change_controllers(directory, "add", name)
     request = admin.ChangeVotersRequest(add=records.Voter(voter_id=node_id))
@@ -68,7 +68,7 @@ def is_local_process(directory: Path, node_id: int) -> bool:
 
 
 def remove(
-    network: Network, where: target.Target, node_id: int, timeout_s: float, write: Write
+    network: Network, cluster: target.Target, node_id: int, timeout_s: float, write: Write
 ) -> None:
     """Remove a controller from the voters, and stop it. It may already have lost its vote.
 
@@ -80,18 +80,18 @@ def remove(
     from klamm.v1 import records_pb2 as records
     from klamm_tools.local_cluster import lifecycle
 
-    assert where.directory is not None, "a local cluster"
-    known = _describe(network, where, timeout_s)
-    if node_id in {voter.voter_id for voter in known.voters}:
+    assert cluster.directory is not None, "a local cluster"
+    description = _describe(network, cluster, timeout_s)
+    if node_id in {voter.voter_id for voter in description.voters}:
         request = admin.ChangeVotersRequest(remove=records.Voter(voter_id=node_id))
-        write(change_voters(network, where, request, timeout_s))
+        write(change_voters(network, cluster, request, timeout_s))
     name = controller_name(node_id)
-    lifecycle.change_controllers(where.directory, "remove", name)
-    typer.echo(f"{name} was stopped; its directory {where.directory / name} was kept.", err=True)
+    lifecycle.change_controllers(cluster.directory, "remove", name)
+    typer.echo(f"{name} was stopped; its directory {cluster.directory / name} was kept.", err=True)
 
 
 def change_voters(
-    network: Network, where: target.Target, request: "admin.ChangeVotersRequest", timeout_s: float
+    network: Network, cluster: target.Target, request: "admin.ChangeVotersRequest", timeout_s: float
 ) -> "admin.ChangeVotersResponse":
     """Change the voters. Raises the errors of `target.call_controllers`, and ApiError if it is
     refused."""
@@ -101,21 +101,21 @@ def change_voters(
         request.timeout_ms = max(1, timeout_ms)
         return await controllers.change_voters(request, timeout_ms=timeout_ms + MARGIN_MS)
 
-    return target.call_controllers(network, where, work, timeout_s + MARGIN_MS / 1_000)
+    return target.call_controllers(network, cluster, work, timeout_s + MARGIN_MS / 1_000)
 
 
 def _describe(
-    network: Network, where: target.Target, timeout_s: float
+    network: Network, cluster: target.Target, timeout_s: float
 ) -> "quorum.DescribeQuorumResponse":
     """The quorum as its leader sees it, because only a leader can change the voters."""
 
     async def work(controllers: ControllerApi) -> "quorum.DescribeQuorumResponse":
         return await controllers.describe_quorum_by_leader(round(timeout_s * 1_000))
 
-    return target.call_controllers(network, where, work, timeout_s)
+    return target.call_controllers(network, cluster, work, timeout_s)
 
 
-def _unused(voters: set[int], directory: Path) -> int:
+def _unused_id(voters: set[int], directory: Path) -> int:
     """The lowest id that neither a voter nor an old directory has."""
     used = voters | cluster_file.used_controller_ids(directory)
     return next(node_id for node_id in count(CONTROLLER_IDS_ABOVE + 1) if node_id not in used)

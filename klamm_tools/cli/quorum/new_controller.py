@@ -21,12 +21,12 @@ PROPERTIES = "server.properties"
 
 
 def create(
-    where: Path, node_id: int, listen: str, cluster_id: str, overrides: Mapping[str, str]
+    directory: Path, node_id: int, listen: str, cluster_id: str, overrides: Mapping[str, str]
 ) -> str:
     """Write the configuration, and format the data directory. Returns a message for the user.
 
     Args:
-        where: The directory, which need not exist.
+        directory: The directory, which need not exist.
         node_id: The controller's node.id.
         listen: Its HOST:PORT. Port 0 stands for any free port.
         cluster_id: The id of its cluster.
@@ -39,15 +39,15 @@ def create(
     from klamm_tools.local_cluster.processes.cluster import LAYOUT_NAME
     from klamm_tools.local_cluster.processes.cluster_file import replace_file
 
-    path = where / PROPERTIES
-    if (where / LAYOUT_NAME).exists():
+    path = directory / PROPERTIES
+    if (directory / LAYOUT_NAME).exists():
         raise CommandError(
-            f"{where} is the directory of a cluster started with `klamm up`; choose a new one."
+            f"{directory} is the directory of a cluster started with `klamm up`; choose a new one."
         )
     if path.exists():
         raise CommandError(f"{path} already exists; choose another directory.")
     address = _with_free_port(listen)
-    data = str(where / "data")
+    data = str(directory / "data")
     keys = {
         "process.roles": "controller",
         "node.id": str(node_id),
@@ -61,16 +61,16 @@ def create(
     text = "# Written by `klamm`.\n" + "".join(f"{key}={value}\n" for key, value in keys.items())
     config = ControllerConfig.from_sources(from_file(str(path), text))
     try:
-        where.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
         DataDirectory.open(Path(config.metadata_log_dir), config.cluster_id, config.node_id).close()
         replace_file(path, text)
     except OSError as error:
         raise CommandError(
-            f"Cannot write to {where}: {error.strerror} ({error.filename})."
+            f"Cannot write to {directory}: {error.strerror} ({error.filename})."
         ) from error
     return (
-        f"{where} is formatted: controller-{node_id} of cluster {config.cluster_id}, at {address}."
-        f"\nStart it:  kafka-server-start {path}"
+        f"{directory} is formatted: controller-{node_id} of cluster {config.cluster_id}, "
+        f"at {address}.\nStart it:  kafka-server-start {path}"
     )
 
 

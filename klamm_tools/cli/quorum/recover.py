@@ -45,11 +45,11 @@ def recover(
     klamm quorum recover --dir DIR/controller-3/data --dry-run
     klamm quorum recover --dir DIR/controller-3/data
     """
-    words = [word for directory in directories for word in ("--dir", str(directory))]
+    arguments = [word for directory in directories for word in ("--dir", str(directory))]
     if voter is not None:
-        words += ["--voter", str(voter)]
-    words += ["--dry-run"] * dry_run + ["--yes"] * yes + ["--output", format_.value]
-    _run(words)
+        arguments += ["--voter", str(voter)]
+    arguments += ["--dry-run"] * dry_run + ["--yes"] * yes + ["--output", format_.value]
+    _run(arguments)
 
 
 def restore(
@@ -87,16 +87,20 @@ def restore(
     klamm metadata restore --from monday.backup --dir new --id 1 --listen localhost:9093
     klamm metadata restore --from 00000000000000004711-0000000007.checkpoint --dir formatted
     """
-    where = directory.absolute()
-    if not any((path / META_PROPERTIES).is_file() for path in (where, where / "data")):
+    controller_dir = directory.absolute()
+    if not any(
+        (path / META_PROPERTIES).is_file() for path in (controller_dir, controller_dir / "data")
+    ):
         overrides = key_values(override or [], "--override")
-        message = new_controller.create(where, id_, listen, _cluster_of(source), overrides)
+        message = new_controller.create(
+            controller_dir, id_, listen, _cluster_id_of(source), overrides
+        )
         if format_ is Output.TABLE:
             typer.echo(message)
     _run(["--restore", str(source), "--dir", str(directory), "--output", format_.value])
 
 
-def _cluster_of(source: Path) -> str:
+def _cluster_id_of(source: Path) -> str:
     """The cluster id of a backup.
 
     Raises:
@@ -117,13 +121,13 @@ def _cluster_of(source: Path) -> str:
     return origin.cluster_id
 
 
-def _run(words: list[str]) -> None:
+def _run(arguments: list[str]) -> None:
     from klamm_tools.local_cluster.processes.environment import node_environment
 
-    done = subprocess.run(  # noqa: S603 - this interpreter, this package
-        run_node.command("controller.recovery", *words),
+    process = subprocess.run(  # noqa: S603 - this interpreter, this package
+        run_node.command("controller.recovery", *arguments),
         env=node_environment(),
         check=False,
     )
-    if done.returncode:
+    if process.returncode:
         raise typer.Exit(1)

@@ -82,23 +82,23 @@ def add(
     klamm quorum add --id controller-4
     klamm quorum add --id 5 --controller HOST:PORT --dry-run
     """
-    where = connection.target
+    cluster = connection.target
     if id_ is None:
         if dry_run:
             raise typer.BadParameter("--dry-run needs the --id of a running controller")
-        if where.directory is None:
+        if cluster.directory is None:
             raise typer.BadParameter(
                 "--id is required, except when adding a new controller to a local cluster"
             )
         connection.check_majority()
         local_controllers.add(
             connection.network,
-            where.directory,
+            cluster.directory,
             connection.timeout_s,
-            _writer(format_, where.directory),
+            _writer(format_, cluster.directory),
         )
         return
-    request = _request("add", where.controller_id("--id", id_), dry_run, readmit=readmit)
+    request = _request("add", cluster.controller_id("--id", id_), dry_run, readmit=readmit)
     _run(connection, format_, request)
 
 
@@ -118,16 +118,16 @@ def remove(
     klamm quorum remove --id controller-4
     klamm quorum remove --id controller-4 --dry-run -o json | jq .after
     """
-    where = connection.target
-    node_id = where.controller_id("--id", id_)
+    cluster = connection.target
+    node_id = cluster.controller_id("--id", id_)
     if (
-        where.directory is not None
+        cluster.directory is not None
         and not dry_run
-        and local_controllers.is_local_process(where.directory, node_id)
+        and local_controllers.is_local_process(cluster.directory, node_id)
     ):
-        write = _writer(format_, where.directory)
+        write = _writer(format_, cluster.directory)
         connection.check_majority()
-        local_controllers.remove(connection.network, where, node_id, connection.timeout_s, write)
+        local_controllers.remove(connection.network, cluster, node_id, connection.timeout_s, write)
         return
     _run(connection, format_, _request("remove", node_id, dry_run))
 

@@ -15,7 +15,7 @@ from klamm.metadata.backup import read
 from klamm.storage.checkpoint import write_atomically
 from klamm.storage.files import SystemFile, SystemFiles
 from klamm_tools.cli.app import app, run
-from klamm_tools.cli.backup import keep
+from klamm_tools.cli.backup import finalize
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.klamm.metadata.files import backup_of
 from tests.unit.klamm.metadata.histories import history
@@ -146,7 +146,7 @@ def test_a_power_cut_leaves_the_old_or_the_new_file() -> None:
         files.crash_at_operation = files.operations + operation
         ended = True
         try:
-            keep(files, part, path)
+            finalize(files, part, path)
         except PowerCutError:
             ended = False
         files.crash(random.Random(operation))

@@ -12,7 +12,7 @@ from klamm.quorum_status.survey import Survey
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
 from klamm_tools.cli.app import run
-from klamm_tools.cli.history import begin_of
+from klamm_tools.cli.history import parse_since
 from tests.unit.klamm.quorum_status.views import leaderless
 from tests.unit.klamm_tools.admin_client.events import altered, broker, log
 from tests.unit.klamm_tools.cli.fake_controllers import HEADER, FakeControllers
@@ -218,10 +218,10 @@ def test_a_log_that_no_controller_has_applied_does_not_pass_for_empty(
     ],
 )
 def test_the_beginning_may_be_a_duration_or_a_time(since: str, ago: timedelta) -> None:
-    assert NOW - begin_of(since, NOW) == ago
+    assert NOW - parse_since(since, NOW) == ago
 
 
 @pytest.mark.parametrize("since", ["", "10", "10x", "25:00", "yesterday", "999999999d"])
 def test_other_beginnings_are_refused(since: str) -> None:
     with pytest.raises(typer.BadParameter, match="10m, 18:03 or 2026-12-31T18:03"):
-        begin_of(since, NOW)
+        parse_since(since, NOW)

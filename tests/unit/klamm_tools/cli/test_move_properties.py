@@ -112,8 +112,8 @@ def as_described(partition: PartitionImage) -> Partition:
         partition.partition,
         target_of(partition),
         isr=partition.isr,
-        joining=partition.adding_to_target,
-        leaving=partition.removing,
+        adding=partition.adding_to_target,
+        removing=partition.removing,
         has_leader=partition.leader != NO_NODE,
     )
 

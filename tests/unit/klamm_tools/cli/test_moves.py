@@ -94,7 +94,7 @@ def test_a_lower_factor_removes_a_replica_that_is_down_or_else_out_of_sync() -> 
         # An offline partition gains nothing from a new replica.
         (Partition("t", 0, (2, 3), has_leader=False), Constraints(away_from=(3,), factor=1), {2}),
         # But it can keep a replica that was to be removed.
-        (Partition("t", 0, (3,), leaving=(4,), has_leader=False), Constraints(factor=2), {3, 4}),
+        (Partition("t", 0, (3,), removing=(4,), has_leader=False), Constraints(factor=2), {3, 4}),
         # The controllers reject broker 9, which is not registered.
         (Partition("t", 0, (3, 9), (3,)), Constraints(away_from=(3,)), {1, 4}),
     ],

@@ -65,7 +65,7 @@ def read(directory: Path) -> tuple[list[bytes | None], list[tuple[int, int | Non
     """The values, and the start and end of what was left out."""
     files = PartitionFiles(directory)
     values = [record.value for record in files.records()]
-    return values, [(part.start, part.end) for part in files.left_out()]
+    return values, [(part.start, part.end) for part in files.skipped_ranges()]
 
 
 def test_aborted_and_open_transactions_and_a_torn_end_are_left_out(tmp_path: Path) -> None:

@@ -12,7 +12,15 @@ from klamm.common.ids import TopicPartition
 from klamm.config.throttles import Side, ThrottledReplicas
 from klamm_tools.admin_client.reassignments import Move, Replica
 from klamm_tools.cli.copy_progress import WINDOW_S, CopyProgress, Sizes
-from klamm_tools.cli.throttle import NO_RATES, Changes, Cluster, Values, imposed, lifted, released
+from klamm_tools.cli.throttle import (
+    NO_RATES,
+    Changes,
+    Cluster,
+    Values,
+    plan_release,
+    plan_remove_all,
+    plan_throttle,
+)
 
 ORDERS = {TopicPartition("orders", 0): Move(frozenset({1}), frozenset({2}))}
 PAY = {TopicPartition("pay", 0): Move(frozenset({1}), frozenset({3}))}
@@ -45,20 +53,20 @@ def after(cluster: Cluster, changes: Changes) -> Cluster:
 
 
 def test_sources_are_throttled_as_leaders_and_destinations_as_followers() -> None:
-    _, changes = imposed(PLAIN, ORDERS, 5)
+    _, changes = plan_throttle(PLAIN, ORDERS, 5)
     assert changes == Changes({"orders": lists("0:1", "0:2")}, {1: rates(5), 2: rates(5)})
 
 
 def test_a_list_that_would_be_too_long_is_refused() -> None:
     move = Move(frozenset({1, 2, 3}), frozenset({4}))
-    imposed(PLAIN, {TopicPartition("orders", number): move for number in range(1_500)}, 5)
+    plan_throttle(PLAIN, {TopicPartition("orders", number): move for number in range(1_500)}, 5)
     with pytest.raises(CommandError, match=r"orders has too many moves.* 32767 characters"):
-        imposed(PLAIN, {TopicPartition("orders", number): move for number in range(2_000)}, 5)
+        plan_throttle(PLAIN, {TopicPartition("orders", number): move for number in range(2_000)}, 5)
 
 
 def test_a_move_that_copies_nothing_is_not_throttled() -> None:
     shrunk = dict.fromkeys(ORDERS, Move(frozenset({1, 2}), frozenset()))
-    assert imposed(PLAIN, shrunk, 5)[1] == Changes({}, {})
+    assert plan_throttle(PLAIN, shrunk, 5)[1] == Changes({}, {})
 
 
 @pytest.mark.parametrize(
@@ -71,46 +79,46 @@ def test_a_move_that_copies_nothing_is_not_throttled() -> None:
 )
 def test_the_throttle_of_an_operator_is_as_before_after_the_move(before: Changes) -> None:
     cluster = after(PLAIN, before)
-    throttle, changes = imposed(cluster, ORDERS, 5)
+    throttle, changes = plan_throttle(cluster, ORDERS, 5)
     moving = after(cluster, changes)._replace(copies=ORDERS)
     assert moving.rates[1] == moving.rates[2] == rates(5)
-    assert released(moving, throttle) == Changes({}, {}), "the move is in progress"
+    assert plan_release(moving, throttle) == Changes({}, {}), "the move is in progress"
     moved = moving._replace(copies={})
-    assert after(moved, released(moved, throttle)) == cluster
+    assert after(moved, plan_release(moved, throttle)) == cluster
 
 
 def test_a_second_run_takes_the_throttle_over_also_for_another_destination() -> None:
-    moving = after(PLAIN, imposed(PLAIN, ORDERS, 5)[1])._replace(copies=ORDERS)
+    moving = after(PLAIN, plan_throttle(PLAIN, ORDERS, 5)[1])._replace(copies=ORDERS)
     elsewhere = dict.fromkeys(ORDERS, Move(frozenset({1}), frozenset({3})))
     for copies in ORDERS, elsewhere:
-        throttle, changes = imposed(moving, copies, 9)
+        throttle, changes = plan_throttle(moving, copies, 9)
         moved = after(moving, changes)._replace(copies={})
         assert moved.rates[1] == rates(9)
-        assert after(moved, released(moved, throttle)) == PLAIN
+        assert after(moved, plan_release(moved, throttle)) == PLAIN
 
 
 @pytest.mark.parametrize("is_in_order", [True, False])
 def test_the_last_of_two_moves_removes_the_rate_that_they_share(is_in_order: bool) -> None:
-    of_orders, changes = imposed(PLAIN, ORDERS, 5)
+    of_orders, changes = plan_throttle(PLAIN, ORDERS, 5)
     cluster = after(PLAIN, changes)._replace(copies=ORDERS)
-    of_pay, changes = imposed(cluster, PAY, 9)
+    of_pay, changes = plan_throttle(cluster, PAY, 9)
     first, last = (of_orders, of_pay) if is_in_order else (of_pay, of_orders)
     cluster = after(cluster, changes)._replace(copies=PAY if is_in_order else ORDERS)
-    cluster = after(cluster, released(cluster, first))._replace(copies={})
+    cluster = after(cluster, plan_release(cluster, first))._replace(copies={})
     assert cluster.rates[1] == rates(9)
-    assert after(cluster, released(cluster, last)) == PLAIN
+    assert after(cluster, plan_release(cluster, last)) == PLAIN
 
 
 def test_a_deleted_topic_and_an_unavailable_broker_are_left_out() -> None:
-    throttle, _ = imposed(PLAIN, ORDERS, 5)
-    assert released(Cluster({}, {2: rates(5)}, {}, {}), throttle) == Changes({}, {2: NO_RATES})
+    throttle, _ = plan_throttle(PLAIN, ORDERS, 5)
+    assert plan_release(Cluster({}, {2: rates(5)}, {}, {}), throttle) == Changes({}, {2: NO_RATES})
 
 
 @pytest.mark.parametrize(("of_pay", "kept"), [("", set()), ("0:3", {3}), ("*", {1, 2, 3})])
 def test_off_keeps_the_rates_that_other_topics_need(of_pay: str, kept: set[int]) -> None:
     topics = {"orders": lists("*", "0:2"), "pay": lists("", of_pay)}
     cluster = after(PLAIN, Changes(topics, dict.fromkeys((1, 2, 3), rates(5))))
-    changes = lifted(cluster, {"orders"})
+    changes = plan_remove_all(cluster, {"orders"})
     assert list(changes.topics) == ["orders"]
     assert {1, 2, 3} - changes.brokers.keys() == kept
 
