@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import pytest
 
-from klamm_tools.sweep.fixture_names import CLUSTER, WIDE
+from klamm_tools.sweep.fixture_names import CLUSTER, WIDE_FIXTURES
 
 if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka` do not need.
     from klamm_tools.local_cluster.fixture_scopes import FixtureSetup, FunctionScope
@@ -38,7 +38,7 @@ if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka`
     from klamm_tools.testing import AsyncCluster, Cluster
 
 PORT_MAX = 65_535
-SIZES = ("controllers", "brokers")
+NODE_KINDS = ("controllers", "brokers")
 
 
 class HeldCluster(NamedTuple):
@@ -68,7 +68,7 @@ SCOPE: "pytest.StashKey[Remote[FunctionScope]]" = pytest.StashKey()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    for kind in SIZES:
+    for kind in NODE_KINDS:
         parser.addini(f"klamm_{kind}", f"The number of {kind} in the `kafka` fixture.", default="3")
     parser.addini(
         "klamm_config",
@@ -109,7 +109,7 @@ def kafka_module(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     """A Kafka cluster whose topics and groups remain until the module's last test has run."""
     options = _marker_options(request.node)
     tests = (item for item in request.session.items if request.node in item.listchain())
-    if any(set(WIDE) <= set(getattr(test, "fixturenames", ())) for test in tests):
+    if any(set(WIDE_FIXTURES) <= set(getattr(test, "fixturenames", ())) for test in tests):
         request.getfixturevalue("kafka_session")
         # The project may have overridden `kafka_session` with its own fixture.
         if held := request.config.stash[HELD].get("kafka_session"):
@@ -129,7 +129,7 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
         from klamm_tools.local_cluster.fixture_scopes import FunctionScope
         from klamm_tools.local_cluster.host.remote import HostEndedError
 
-        _note(request.node, cluster)
+        _begin_test_scope(request.node, cluster)
         yield cluster
         with suppress(HostEndedError):  # If the host exited, so did the applications.
             request.node.stash[SCOPE].run(FunctionScope.close_applications)
@@ -147,7 +147,7 @@ def async_kafka(kafka: "Cluster") -> "AsyncCluster":
 def pytest_runtest_setup(item: pytest.Item) -> None:
     item.session.stash[TEST] = item
     if held := _held_for(item.config, getattr(item, "fixturenames", ())):
-        _note(item, held.cluster)
+        _begin_test_scope(item, held.cluster)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -215,7 +215,7 @@ class _UnenteredBlocks:
     """
 
     def __init__(self) -> None:
-        self._of_fixtures: dict[str, str] = {}
+        self._fixture_mistakes: dict[str, str] = {}
         """The forgotten `with` or `await` in each wider-scoped fixture, by fixture name. Such a
         mistake fails every test that uses the fixture."""
 
@@ -225,16 +225,16 @@ class _UnenteredBlocks:
         yield
         if request.scope != "function" and (mistakes := _unentered_blocks() - before):
             name = str(request.fixturename)
-            self._of_fixtures[name] = "\n".join(sorted(mistakes))
-            request.addfinalizer(lambda: self._of_fixtures.pop(name, None))
+            self._fixture_mistakes[name] = "\n".join(sorted(mistakes))
+            request.addfinalizer(lambda: self._fixture_mistakes.pop(name, None))
 
     @pytest.hookimpl(trylast=True)  # It runs only if the test has passed.
     def pytest_runtest_call(self, item: pytest.Item) -> None:
         if mistakes := _take_unentered():
             _fail(mistakes)
         for name in getattr(item, "fixturenames", ()):
-            if name in self._of_fixtures:
-                _fail(self._of_fixtures[name])
+            if name in self._fixture_mistakes:
+                _fail(self._fixture_mistakes[name])
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_teardown(self) -> None:
@@ -296,10 +296,10 @@ def _marker_options(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
 def _held_for(config: pytest.Config, fixtures: Collection[str]) -> HeldCluster | None:
     """Return the cluster held by the widest module or session fixture in `fixtures`, if any."""
     held = config.stash[HELD]
-    return next((held[name] for name in WIDE if name in fixtures and name in held), None)
+    return next((held[name] for name in WIDE_FIXTURES if name in fixtures and name in held), None)
 
 
-def _note(item: pytest.Item, cluster: "Cluster") -> None:
+def _begin_test_scope(item: pytest.Item, cluster: "Cluster") -> None:
     from klamm_tools.local_cluster.fixture_scopes import begin_function_scope
 
     item.stash[CLUSTER] = cluster
@@ -312,7 +312,7 @@ def _hold(request: pytest.FixtureRequest, held: HeldCluster) -> Iterator["Cluste
     request.config.stash[HELD][name] = held
     for setups in request.config.stash[SETUPS]:
         setups.extend(_begin_setup(held))
-    _note(request.session.stash[TEST], held.cluster)
+    _begin_test_scope(request.session.stash[TEST], held.cluster)
     yield held.cluster
     del request.config.stash[HELD][name]
 
@@ -382,13 +382,13 @@ def _start_cluster(pytest_config: pytest.Config, **options: Any) -> "Cluster":
             "Request the Klamm fixture before the fixture `fs`."
         )
     from klamm.common.errors import StartError
-    from klamm_tools.sweep.watch import notice_reads
+    from klamm_tools.sweep.watch import track_reads
     from klamm_tools.testing import Cluster
 
-    if unknown := set(options) - {*SIZES, "config", "topics", "secure"}:
+    if unknown := set(options) - {*NODE_KINDS, "config", "topics", "secure"}:
         raise pytest.UsageError(f"pytest.mark.klamm does not accept {', '.join(sorted(unknown))}")
     controllers, brokers = (
-        int(options.get(size, pytest_config.getini(f"klamm_{size}"))) for size in SIZES
+        int(options.get(kind, pytest_config.getini(f"klamm_{kind}"))) for kind in NODE_KINDS
     )
     keys = dict(text.split("=", 1) for text in pytest_config.getini("klamm_config"))
     try:
@@ -402,7 +402,7 @@ def _start_cluster(pytest_config: pytest.Config, **options: Any) -> "Cluster":
         ).start()
     except StartError as error:
         _fail(str(error).replace("base_port", "--klamm-port"))
-    notice_reads(cluster)
+    track_reads(cluster)
     return cluster
 
 

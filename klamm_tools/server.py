@@ -40,7 +40,7 @@ from klamm.config.settings import Problems, resolve
 from klamm.config.sources import ConfigEntry
 from klamm.node import OWNER_ONLY_UMASK, STOP_REQUEST, handle_signals, while_running
 
-BOTH = ("controller", "broker")
+ROLES = ("controller", "broker")
 """The roles in startup order. They stop in reverse, so the broker can shut down cleanly."""
 
 STOP_TIMEOUT_S = 30.0
@@ -129,7 +129,7 @@ def commands(entries: Sequence[ConfigEntry], argv: Sequence[str] = ()) -> dict[s
     roles = settings.members("process.roles")
     if not roles:
         raise StartError("process.roles must be broker, controller, or broker,controller.")
-    overrides: dict[str, list[str]] = {role: [] for role in BOTH if role in roles}
+    overrides: dict[str, list[str]] = {role: [] for role in ROLES if role in roles}
     if "controller" in roles:
         ControllerConfig.from_sources(entries)
     check_roles(settings)
@@ -138,8 +138,10 @@ def commands(entries: Sequence[ConfigEntry], argv: Sequence[str] = ()) -> dict[s
         if "controller" in roles:
             overrides |= _overrides(config)
     return {
-        role: run_node.command(role, *argv, "--end-with-stdin", "--signals-to-parent", *own)
-        for role, own in overrides.items()
+        role: run_node.command(
+            role, *argv, "--end-with-stdin", "--signals-to-parent", *role_overrides
+        )
+        for role, role_overrides in overrides.items()
     }
 
 
@@ -167,8 +169,8 @@ def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
     if not has_data:
         keys["controller"]["klamm.quorum.begin.alone"] = "true"
     return {
-        role: [f"--override={key}={value}" for key, value in own.items()]
-        for role, own in keys.items()
+        role: [f"--override={key}={value}" for key, value in role_overrides.items()]
+        for role, role_overrides in keys.items()
     }
 
 

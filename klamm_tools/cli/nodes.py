@@ -102,7 +102,7 @@ def _node_command(verb: str) -> Callable[[list[str], Path | None], None]:
     return run
 
 
-def _find_all(directory: Path, names: list[str]) -> list[cluster_file.RunningNode]:
+def _find_all(directory: Path, names: list[str]) -> list[cluster_file.NodeEntry]:
     """Each of these nodes once.
 
     Raises:

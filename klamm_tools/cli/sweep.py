@@ -23,7 +23,7 @@ TIMEOUT_S = 120.0
 BROKERS = 3
 """With a single broker, librdkafka 2.16 can take 45 s to find it again after a lost connection."""
 
-BREAKS = 1
+HAS_FINDINGS = 1
 UNFINISHED = 2
 """Exit statuses."""
 
@@ -124,7 +124,7 @@ def sweep(
     """
     applications = application or []
     _check([command, *map(_words, applications)], only or [])
-    alone = None if fault is None else _parsed(fault)
+    single_fault = None if fault is None else _parse_fault(fault)
     options = [word for one in applications for word in ("--application", one)]
     options += ["--topics", topics] if topics else []
     options += ["--brokers", str(brokers)] if brokers != BROKERS else []
@@ -135,14 +135,14 @@ def sweep(
     from klamm_tools.sweep.search import Settings
 
     try:
-        known = read_accepted(accepted, Path())
+        accepted_findings = read_accepted(accepted, Path())
     except ValueError as error:
         raise typer.BadParameter(str(error)) from error
-    report = Report(" ".join(shlex.join(command).split()), known, command, options)
+    report = Report(" ".join(shlex.join(command).split()), accepted_findings, command, options)
     settings = Settings(timeout, is_all, only or [], Strictness(exactly_once, strict))
-    _run(report, (brokers, topics, base_port), applications, alone, settings, format_)
+    _run(report, (brokers, topics, base_port), applications, single_fault, settings, format_)
     if report.findings:
-        raise typer.Exit(BREAKS)
+        raise typer.Exit(HAS_FINDINGS)
     raise typer.Exit(UNFINISHED if report.unsuitable or report.unfinished else 0)
 
 
@@ -150,24 +150,28 @@ def _run(
     report: "Report",
     cluster: tuple[int, str, int | None],
     applications: list[str],
-    alone: Fault | None,
+    single_fault: Fault | None,
     settings: "Settings",
     format_: Output,
 ) -> None:
-    """Sweep, and print the report, also after Ctrl-C; or run once with the fault `alone`."""
-    from klamm_tools.sweep import command as swept
+    """Sweep, and print the report, also after Ctrl-C; or run once with the fault `single_fault`."""
+    from klamm_tools.sweep import command as command_sweep
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # As with nohup.
         signal.signal(signal.SIGHUP, signal.default_int_handler)
     try:
-        with swept.running_cluster(*cluster) as (kafka, variables):
+        with command_sweep.running_cluster(*cluster) as (kafka, variables):
             output.note(f"The cluster is up at {kafka.bootstrap_servers}.")
-            programs = swept.Programs(kafka, variables, report.command, applications)
-            if alone is not None:
-                raise typer.Exit(0 if swept.run_alone(programs, alone, output.note) else BREAKS)
+            programs = command_sweep.Programs(kafka, variables, report.command, applications)
+            if single_fault is not None:
+                raise typer.Exit(
+                    0
+                    if command_sweep.run_with_fault(programs, single_fault, output.note)
+                    else HAS_FINDINGS
+                )
             try:
-                swept.sweep(report, programs, settings, output.note)
+                command_sweep.sweep(report, programs, settings, output.note)
             finally:
                 if format_ is Output.JSON:
                     output.write_json(report.to_dict())
@@ -196,7 +200,7 @@ def _check(commands: list[list[str]], only: list[str]) -> None:
             raise typer.BadParameter(f"--only: unknown value {unknown[0]}; choose from {known}")
 
 
-def _parsed(text: str) -> Fault:
+def _parse_fault(text: str) -> Fault:
     try:
         return Fault.from_dict(json.loads(text))
     except (InvalidFaultError, json.JSONDecodeError, TypeError) as error:

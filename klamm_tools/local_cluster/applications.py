@@ -29,7 +29,7 @@ class Program(NamedTuple):
     """How to start an application. It is described in the test's process, whose environment and
     working directory the application gets."""
 
-    words: Sequence[str]
+    command: Sequence[str]
     inherited: Mapping[str, str]
     """The test's environment variables. The cluster's address replaces some of them."""
     added: Mapping[str, str]
@@ -50,14 +50,14 @@ class Program(NamedTuple):
             StartError: This process's working directory is needed, but was deleted.
             ValueError: The command is empty.
         """
-        words = shlex.split(command) if isinstance(command, str) else [*map(str, command)]
-        if not words:
+        command = shlex.split(command) if isinstance(command, str) else [*map(str, command)]
+        if not command:
             raise ValueError("command: must name a program")
         try:
             directory = os.path.abspath(cwd or "")
         except FileNotFoundError:
             raise StartError("The working directory was deleted: pass another as `cwd`.") from None
-        return cls(words, dict(os.environ), dict(env or {}), directory)
+        return cls(command, dict(os.environ), dict(env or {}), directory)
 
 
 def servers_variables(bootstrap_servers: str) -> dict[str, str]:
@@ -85,7 +85,7 @@ async def start(
         **program.added,
     }
     directory = Path(program.directory)
-    process = ApplicationProcess(program.words, environment, directory, faults.end_sessions)
+    process = ApplicationProcess(program.command, environment, directory, faults.end_sessions)
     process.outlives_reset = outlives_reset
     harness.applications.append(process)
     await faults.watch_sessions()

@@ -39,7 +39,7 @@ async def disconnect(
 
 async def reconnect(harness: Harness, cut: Cut) -> None:
     """End a network partition, unless it has ended already."""
-    if await harness.local.network.join(cut):
+    if await harness.local.network.reconnect(cut):
         harness.note(f"{', '.join(cut.side)} reconnected to {cut.other_side}")
         await nodes.finish_starts(harness)
 

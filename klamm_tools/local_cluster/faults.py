@@ -188,9 +188,9 @@ async def heal_after_test(harness: Harness) -> None:
     await asyncio.gather(*(nodes.bring_back(harness, name) for name in absent))
 
 
-async def notice_reads(harness: Harness) -> None:
+async def track_reads(harness: Harness) -> None:
     """Make the brokers report the offsets at which clients start reading."""
-    await harness.local.faults.notice_reads()
+    await harness.local.faults.track_reads()
 
 
 async def advance(

@@ -17,15 +17,15 @@ class FunctionScope:
     def __init__(self, harness: Harness) -> None:
         self._harness = harness
         self._began_s = time.time()
-        self._of_fixtures: list[ApplicationProcess] = []
+        self._fixture_applications: list[ApplicationProcess] = []
 
     async def keep_applications(self) -> None:
         """Leave the applications that are running now to the fixtures that have started them."""
-        self._of_fixtures = [*self._harness.applications]
+        self._fixture_applications = [*self._harness.applications]
 
     async def close_applications(self) -> None:
         """Kill the test's own applications."""
-        await applications.close_all_but(self._harness, self._of_fixtures)
+        await applications.close_all_but(self._harness, self._fixture_applications)
 
     async def report(self) -> list[tuple[str, str]]:
         """The title and text of each section in a failed test's report: each application's output,

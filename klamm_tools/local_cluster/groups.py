@@ -55,9 +55,11 @@ async def group(harness: Harness, name: str) -> Group:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
     described, lag = await observe(harness, lambda client: groups.backlog(client, name))
-    now = Group(groups.snake_case(described.state), len(described.members), lag)
-    harness.groups[name] = f"group {name}: {now.state}, {now.members} members, lag {now.lag}"
-    return now
+    current = Group(groups.snake_case(described.state), len(described.members), lag)
+    harness.groups[name] = (
+        f"group {name}: {current.state}, {current.members} members, lag {current.lag}"
+    )
+    return current
 
 
 class GroupCondition(NamedTuple):
@@ -73,13 +75,17 @@ class GroupCondition(NamedTuple):
         """The condition for the arguments of `wait_for_group`."""
         return cls(members, 0 if members is None and lag_max is None else lag_max)
 
-    def is_met_by(self, now: Group) -> bool:
-        if self.state is None and self.members is not None and now.state not in ("stable", "empty"):
+    def is_met_by(self, current: Group) -> bool:
+        if (
+            self.state is None
+            and self.members is not None
+            and current.state not in ("stable", "empty")
+        ):
             return False
         return (
-            self.state in (None, now.state)
-            and self.members in (None, now.members)
-            and (self.lag_max is None or now.lag <= self.lag_max)
+            self.state in (None, current.state)
+            and self.members in (None, current.members)
+            and (self.lag_max is None or current.lag <= self.lag_max)
         )
 
     def __str__(self) -> str:
@@ -94,7 +100,7 @@ async def rebalance(harness: Harness, group: str) -> None:
     Raises:
         CommandError: The group has no members.
     """
-    await _take_partitions(harness, group, expels=False)
+    await _revoke_partitions(harness, group, expels=False)
     harness.note(f"group {group} rebalanced")
 
 
@@ -105,11 +111,11 @@ async def expel(harness: Harness, group: str) -> None:
     Raises:
         CommandError: The group has no members.
     """
-    await _take_partitions(harness, group, expels=True)
+    await _revoke_partitions(harness, group, expels=True)
     harness.note(f"members of group {group} expelled")
 
 
-async def _take_partitions(harness: Harness, group: str, *, expels: bool) -> None:
+async def _revoke_partitions(harness: Harness, group: str, *, expels: bool) -> None:
     if not group or not await harness.local.faults.rebalance(group, expels=expels):
         raise CommandError(f"Consumer group {group!r} does not exist or has no members.")
 
@@ -157,7 +163,7 @@ async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
             deliveries=records.deliveries,
             client_id=records.client_id,
         )
-        for records in await harness.local.faults.look(name)
+        for records in await harness.local.faults.in_flight_records(name)
         for offset in range(records.first, records.last + 1)
     ]
     return sorted(unfinished, key=lambda record: (record.topic, record.partition, record.offset))

@@ -18,7 +18,7 @@ from klamm.common.errors import CommandError, StartError
 from klamm_tools.local_cluster.harness import Harness
 from klamm_tools.local_cluster.processes import cluster_file, credentials, state
 from klamm_tools.local_cluster.processes.cluster import LocalCluster, make_directory
-from klamm_tools.local_cluster.processes.cluster_file import RunningNode
+from klamm_tools.local_cluster.processes.cluster_file import NodeEntry
 from klamm_tools.local_cluster.processes.fork_server import fork_server
 from klamm_tools.local_cluster.processes.layout import NodeKind
 from klamm_tools.local_cluster.processes.network import CLIENTS, Cut
@@ -123,8 +123,8 @@ def describe(cluster: LocalCluster) -> Iterator[str]:
     yield f"Cluster {layout.cluster_id} is up in {layout.directory}"
     yield f"  bootstrap servers  {layout.bootstrap_servers}"
     yield f"  controllers, gRPC  {','.join(cluster.controller_addresses)}"
-    if cluster.port_passed_over is not None:
-        yield f"  ports              picked at random, because {cluster.port_passed_over} is in use"
+    if (port := cluster.busy_default_port) is not None:
+        yield f"  ports              picked at random, because {port} is in use"
     scheme = "https" if layout.secure else "http"
     yield f"  metrics, health    {scheme}://{layout.brokers[0].http_address}/metrics (broker-1)"
     if layout.secure:
@@ -146,18 +146,18 @@ def start_detached(
     """
     make_directory(request.directory)
     log_file = request.directory / "logs" / "supervisor.log"
-    begins_at = log_file.stat().st_size if log_file.exists() else 0
+    log_start = log_file.stat().st_size if log_file.exists() else 0
     sys.stdout.flush()
-    if (supervisor := os.fork()) == 0:
+    if (supervisor_pid := os.fork()) == 0:
         _leave_terminal(log_file)
         if not FORKS_ARE_SAFE:
             words = [word for word in sys.argv[1:] if word not in ("--detach", "-d")]
             os.execv(sys.executable, [sys.executable, "-P", "-m", "klamm_tools.cli", *words])  # noqa: S606
         return run(request, on_progress, serve_http)
-    fork_server.leave()
+    fork_server.hand_over()
     with slow_start_notice(request.directory):
-        exit_code = asyncio.run(_until_up_or_exited(request.directory, supervisor))
-    output = log_file.read_bytes()[begins_at:].decode(errors="replace").strip()
+        exit_code = asyncio.run(_until_up_or_exited(request.directory, supervisor_pid))
+    output = log_file.read_bytes()[log_start:].decode(errors="replace").strip()
     if exit_code is None:
         return on_progress(output)
     if exit_code == 0:
@@ -172,15 +172,15 @@ def start_detached(
     )
 
 
-async def _until_up_or_exited(directory: Path, supervisor: int) -> int | None:
+async def _until_up_or_exited(directory: Path, supervisor_pid: int) -> int | None:
     """Return None when the cluster is up, or the supervisor's exit code if it exits first.
 
     The supervisor enforces the startup deadline. A second timeout here could report a failure
     while the cluster goes on to start.
     """
-    while not _is_up(directory / SUPERVISOR_FILE, supervisor):
-        pid, status = os.waitpid(supervisor, os.WNOHANG)  # noqa: ASYNC222 - it does not block
-        if pid == supervisor:
+    while not _is_up(directory / SUPERVISOR_FILE, supervisor_pid):
+        pid, status = os.waitpid(supervisor_pid, os.WNOHANG)  # noqa: ASYNC222 - it does not block
+        if pid == supervisor_pid:
             return os.waitstatus_to_exitcode(status)
         await asyncio.sleep(POLL_S)
     return None
@@ -217,14 +217,14 @@ def change_node(
     Raises:
         CommandError: There is no such node, or the command failed.
     """
-    running = cluster_file.read(directory).node(node)
+    entry = cluster_file.read(directory).node(node)
     try:
-        send_command(directory, command, running.name, on_progress)
+        send_command(directory, command, entry.name, on_progress)
     except NoSupervisorError:
-        if command not in _SIGNALS or not state.is_node_running(directory, running):
+        if command not in _SIGNALS or not state.is_node_running(directory, entry):
             raise
-        assert running.pid is not None
-        os.kill(running.pid, _SIGNALS[command])
+        assert entry.pid is not None
+        os.kill(entry.pid, _SIGNALS[command])
 
 
 def disconnect(directory: Path, side: Sequence[str], others: Sequence[str]) -> Cut:
@@ -321,7 +321,7 @@ def _stop_orphans(directory: Path) -> bool:
     cluster = cluster_file.read(directory)
     any_ran = False
     for nodes in (cluster.brokers, cluster.controllers):
-        orphans = [running for running in nodes if state.is_node_running(directory, running)]
+        orphans = [node for node in nodes if state.is_node_running(directory, node)]
         any_ran = any_ran or bool(orphans)
         for number in (signal.SIGCONT, signal.SIGTERM, signal.SIGKILL):
             for orphan in orphans:
@@ -335,7 +335,7 @@ def _stop_orphans(directory: Path) -> bool:
     return any_ran
 
 
-def _wait_ended(nodes: Sequence[RunningNode], directory: Path) -> bool:
+def _wait_ended(nodes: Sequence[NodeEntry], directory: Path) -> bool:
     return _wait(
         lambda: not any(state.is_node_running(directory, node) for node in nodes), STOP_TIMEOUT_S
     )

@@ -17,7 +17,7 @@ from klamm.quorum_status.status import (
 from klamm.quorum_status.survey import Survey
 from klamm_tools.local_cluster.harness import Harness
 
-PATIENCE_S = 1.0
+GRACE_S = 1.0
 """How long a quorum that seems to lack a majority gets to prove otherwise. Its voters may differ
 from the cluster's processes, or a controller may be restarting."""
 
@@ -45,7 +45,7 @@ def why_missing(harness: Harness) -> str:
     return "" if status.electable else wording.problem(status, status.name)
 
 
-def obstacle(harness: Harness, node: str) -> str:
+def why_blocked(harness: Harness, node: str) -> str:
     """A sentence about what may keep a started node from becoming ready. It is empty if the
     controllers can elect a leader, and the node can reach whichever one wins."""
     if why := why_missing(harness):
@@ -70,9 +70,9 @@ async def check(harness: Harness) -> None:
     harness.local.network.check_relay()
     if _status(harness).electable:
         return
-    patience_ms = round(1_000 * (PATIENCE_S + harness.extra_wait_s))
+    grace_ms = round(1_000 * (GRACE_S + harness.extra_wait_s))
     try:
-        await harness.queries.describe_cluster(DescribeClusterRequest(), patience_ms)
+        await harness.queries.describe_cluster(DescribeClusterRequest(), grace_ms)
     except UnreachableError:
         if why := why_missing(harness):
             raise NoMajorityError(why) from None

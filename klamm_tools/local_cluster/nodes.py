@@ -40,8 +40,8 @@ async def start_node(harness: Harness, node: str) -> None:
 async def start_and_report(harness: Harness, node: str, on_progress: OnProgress) -> None:
     """Start a node like `start_node`, and report through `on_progress` whatever it is waiting
     for."""
-    obstacle = partial(majority.obstacle, harness, node)
-    await harness.local.start_node(node, on_progress=on_progress, obstacle=obstacle)
+    why_blocked = partial(majority.why_blocked, harness, node)
+    await harness.local.start_node(node, on_progress=on_progress, why_blocked=why_blocked)
     harness.note(f"{node} started")
     await finish_starts(harness)
 
@@ -53,12 +53,12 @@ async def finish_starts(harness: Harness) -> None:
         StartError: Such a node exits, or is not ready in time.
     """
     for node in [*harness.local.nodes.values()]:
-        obstacle = partial(majority.obstacle, harness, node.name)
-        if node.is_left_waiting and not node.paused and not obstacle():
+        why_blocked = partial(majority.why_blocked, harness, node.name)
+        if node.is_start_blocked and not node.paused and not why_blocked():
             if not node.running:  # A broker exits after initial.broker.registration.timeout.ms.
-                node.is_left_waiting = False
+                node.is_start_blocked = False
                 await asyncio.shield(node.start())
-            await node.wait_ready(TIMEOUT_S, obstacle=obstacle)
+            await node.wait_ready(TIMEOUT_S, why_blocked=why_blocked)
 
 
 async def restart(harness: Harness, node: str) -> None:

@@ -59,13 +59,18 @@ async def reset(harness: Harness) -> None:
             removals = list(_removals(client, image, layout.min_insync_replicas))
             if not removals:
                 break
-            await asyncio.gather(*map(_removed, removals))
-        with closing(KafkaClient(layout.bootstrap_servers, TIMEOUT_S, harness.security)) as links:
-            waits = (_wait_for(links, broker, image.provenance.offset) for broker in layout.brokers)
+            await asyncio.gather(*map(_await_removal, removals))
+        with closing(
+            KafkaClient(layout.bootstrap_servers, TIMEOUT_S, harness.security)
+        ) as kafka_client:
+            waits = (
+                _wait_for(kafka_client, broker, image.provenance.offset)
+                for broker in layout.brokers
+            )
             await asyncio.gather(*waits)
     harness.groups.clear()
     harness.faults = [fault for fault in harness.faults if fault.outlives_clear]
-    harness.local.faults.noticed.clear()
+    harness.local.faults.access_log.clear()
     for topic in parse_topics(harness.initial_topics):
         config = {"cleanup_policy": topic.cleanup_policy} if topic.cleanup_policy else {}
         await create_topic(
@@ -140,7 +145,7 @@ def _config_changes(
             )
 
 
-async def _removed(call: Awaitable[Any]) -> None:
+async def _await_removal(call: Awaitable[Any]) -> None:
     """Wait for a response, and check its result for each item."""
     try:
         response = await call
@@ -149,12 +154,12 @@ async def _removed(call: Awaitable[Any]) -> None:
     check((*getattr(response, "results", ()), *getattr(response, "users", ())))
 
 
-async def _wait_for(links: KafkaClient, broker: NodeLayout, end: Offset) -> None:
+async def _wait_for(client: KafkaClient, broker: NodeLayout, end: Offset) -> None:
     """Wait until a broker has applied the metadata up to this offset."""
     address = parse_address(broker.address)
     request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
     while True:
-        response = await links.send(address, request)
+        response = await client.send(address, request)
         if response.finalized_features_epoch >= end:
             return
         await asyncio.sleep(POLL_S)

@@ -38,18 +38,18 @@ async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
         ValueError: The topic has no such partition.
     """
     await majority.check(harness)
-    found: list[metadata_pb2.Topic] = []
+    described: list[metadata_pb2.Topic] = []
 
-    async def is_led() -> bool:
-        nonlocal found
-        found = await topics(harness, topic)
-        return bool(found) and all(partition.leader_id >= 0 for partition in found[0].partitions)
+    async def has_leaders() -> bool:
+        nonlocal described
+        described = await topics(harness, topic)
+        return bool(described) and all(each.leader_id >= 0 for each in described[0].partitions)
 
-    await until(harness, is_led, f"leaders of {topic}")
-    last = len(found[0].partitions) - 1
+    await until(harness, has_leaders, f"leaders of {topic}")
+    last = len(described[0].partitions) - 1
     if not 0 <= partition <= last:
         raise ValueError(f"leader: partition must be between 0 and {last}, got {partition}")
-    return f"broker-{found[0].partitions[partition].leader_id}"
+    return f"broker-{described[0].partitions[partition].leader_id}"
 
 
 async def active_controller(harness: Harness) -> str:
@@ -76,7 +76,11 @@ async def state(harness: Harness) -> str:
     """A description of the cluster for error messages. Its lines name the nodes that are down or
     paused, the active controller, partitions that lack a leader or an in-sync replica, the groups
     that the test has asked about, and faults that have not affected any request."""
-    lines = [f"{name} is {now}" for name, now in harness.nodes.items() if now != "running"]
+    lines = [
+        f"{name} is {node_state}"
+        for name, node_state in harness.nodes.items()
+        if node_state != "running"
+    ]
     try:
         lines.append(f"{await active_controller(harness)} is active")
         lines += [

@@ -46,7 +46,7 @@ def unused_faults(harness: Harness) -> list[str]:
     return [f"fault was not triggered: {fault.fault}" for fault in harness.faults if not fault.hits]
 
 
-def _after_cause(harness: Harness, notice: Notice) -> float:
+def _time_after_cause(harness: Harness, notice: Notice) -> float:
     """The time to give a notice, so that it follows the note of the action that caused it."""
     at_s = notice.at_ms / 1_000
     if notice.phase not in (Phase.MAJORITY_LOST, Phase.MAJORITY_BACK):
@@ -66,7 +66,7 @@ async def _decisions(harness: Harness) -> list[tuple[float, str]]:
             async for entry in reader.read():
                 text = INDENT.join((wording.sentence(entry).text, *wording.changes(entry)))
                 if isinstance(entry, Notice):
-                    events.append((_after_cause(harness, entry), text))
+                    events.append((_time_after_cause(harness, entry), text))
                 # Skip node events, because the harness keeps its own notes about them.
                 elif isinstance(entry, Decision) and not is_internal(entry):
                     events.append((entry.at_ms / 1_000, text))

@@ -33,19 +33,19 @@ class Accepted(NamedTuple):
         return first == second
 
 
-def read_accepted(named: Path | None, directory: Path) -> list[Accepted]:
+def read_accepted(explicit_path: Path | None, directory: Path) -> list[Accepted]:
     """The findings in the file that the user has named, or else in the directory's FILE, if any.
 
     Raises:
         ValueError: The file cannot be read. The message names it, and the line.
     """
-    path = named or directory / FILE
+    path = explicit_path or directory / FILE
     found = []
     try:
         with path.open("rb") as file:
             data = file.read(BYTES_MAX + 1)
     except OSError as error:
-        if named is None and isinstance(error, FileNotFoundError):
+        if explicit_path is None and isinstance(error, FileNotFoundError):
             return []
         raise ValueError(f"{path}: {error.strerror}") from None
     if len(data) > BYTES_MAX:

@@ -18,12 +18,12 @@ from klamm.faults.fault import Fault
 from klamm_tools.http.thread import serve_until_closed
 from klamm_tools.local_cluster import applications
 from klamm_tools.sweep import errors
-from klamm_tools.sweep.judgement import described
+from klamm_tools.sweep.judgement import describe_run
 from klamm_tools.sweep.report import Report
 from klamm_tools.sweep.runs import Difference, Run
 from klamm_tools.sweep.search import Attempt, Settings, search
 from klamm_tools.sweep.trials import Trial
-from klamm_tools.sweep.watch import OUTPUT_CHARACTERS_MAX, Watch, begin_watch, notice_reads
+from klamm_tools.sweep.watch import OUTPUT_CHARACTERS_MAX, Watch, begin_watch, track_reads
 from klamm_tools.testing import Cluster
 
 HTTP_VARIABLE = "KLAMM"
@@ -54,7 +54,7 @@ def running_cluster(
     """Run a cluster and its HTTP API during the block, and yield the cluster and the variables for
     `Programs`. The arguments are as for `Cluster`."""
     with Cluster(brokers=brokers, topics=topics, base_port=base_port) as kafka:
-        notice_reads(kafka)
+        track_reads(kafka)
         address = kafka.remote.run(serve_until_closed).rstrip("/")
         variables = applications.servers_variables(kafka.bootstrap_servers)
         yield kafka, {**variables, HTTP_VARIABLE: address}
@@ -72,11 +72,11 @@ def sweep(
     search(report, run, settings, on_progress)
 
 
-def run_alone(programs: Programs, fault: Fault, on_progress: Callable[[str], None]) -> bool:
+def run_with_fault(programs: Programs, fault: Fault, on_progress: Callable[[str], None]) -> bool:
     """Run a command once with a fault and no time limit, and report what happened to the cluster.
     Returns whether the command passed and no application failed."""
     result = run_once(programs, Attempt(Trial(fault, str(fault), fault), math.inf), None)
-    on_progress("\n".join((*described(result, Difference()), result.timeline)))
+    on_progress("\n".join((*describe_run(result, Difference()), result.timeline)))
     return result.error is None and not result.crashes
 
 
@@ -92,7 +92,7 @@ def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> 
         for command in programs.applications:
             program = applications.Program.of(command, programs.variables)
             kafka.remote.keep(applications.start, program, outlives_reset=True)
-        status = ended(
+        status = run_command(
             programs.command,
             {**os.environ, **programs.variables},
             lambda: watch.read("why_to_stop") or time.monotonic() >= began_s + attempt.limit_s,
@@ -100,13 +100,13 @@ def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> 
         )
         result.took_s = time.monotonic() - began_s
         result.is_stopped = status is None
-        result.output = "" if output is None else _end_of(output)
+        result.output = "" if output is None else _tail(output)
         if status is None:
             why = watch.read("why_to_stop") or f"after {attempt.limit_s:.0f} s"
             result.error = errors.Error(f"the command was stopped {why}")
         elif status != 0:
-            how = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
-            result.error = errors.of_command(result.output, how)
+            exit_text = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
+            result.error = errors.of_command(result.output, exit_text)
         result = watch.run(Watch.finish, result)
         result.can_kill = False  # The command knows the address of only one broker.
     finally:
@@ -114,10 +114,10 @@ def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> 
     return result
 
 
-def ended(
+def run_command(
     command: Sequence[str],
     environment: Mapping[str, str],
-    is_over: Callable[[], object] = bool,
+    should_stop: Callable[[], object] = bool,
     output: IO[bytes] | None = None,
 ) -> int | None:
     """Run a command, and end all processes that it has left in its session.
@@ -125,7 +125,7 @@ def ended(
     Args:
         command: The program and its arguments.
         environment: Its variables.
-        is_over: Polled to decide whether to stop the command.
+        should_stop: Polled to decide whether to stop the command.
         output: Receives its output, which otherwise goes to this process's.
 
     Returns:
@@ -133,7 +133,7 @@ def ended(
     """
     # An exception inside Popen could leave a process that we do not know about, or leave one of its
     # locks held, so that the next wait would never end.
-    with _interrupted_later() as signals:
+    with _signals_deferred() as signals:
         process = subprocess.Popen(  # noqa: S603 - the user's own command
             command,
             env=environment,
@@ -143,7 +143,7 @@ def ended(
             start_new_session=True,
         )
         try:
-            while not signals and not is_over():
+            while not signals and not should_stop():
                 with suppress(subprocess.TimeoutExpired):
                     return process.wait(POLL_S)
             return None
@@ -163,11 +163,11 @@ def _end(process: "subprocess.Popen[bytes]") -> None:
 
 
 @contextmanager
-def _interrupted_later() -> Iterator[Sequence[int]]:
+def _signals_deferred() -> Iterator[Sequence[int]]:
     """Defer Ctrl-C, SIGTERM and SIGHUP until after the block, and yield the signals that have
     arrived."""
     waiting: list[int] = []
-    before = {
+    previous_handlers = {
         number: signal.signal(number, lambda sent, _: waiting.append(sent))
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
         if signal.getsignal(number) is not signal.SIG_IGN
@@ -175,12 +175,12 @@ def _interrupted_later() -> Iterator[Sequence[int]]:
     try:
         yield waiting
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)
     for sent in waiting:
         signal.raise_signal(sent)
 
 
-def _end_of(output: IO[bytes]) -> str:
+def _tail(output: IO[bytes]) -> str:
     output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_CHARACTERS_MAX))
     return output.read().decode(errors="replace")

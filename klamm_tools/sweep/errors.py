@@ -104,25 +104,25 @@ def of_exception(error: BaseException, root: PurePath) -> Error:
     return Error(location + _line(error), "\n".join(reasons))
 
 
-def of_command(output: str, how: str) -> Error:
-    """The error of a test that is a program, based on its output and `how` it ended. A failed check
+def of_command(output: str, exit_text: str) -> Error:
+    """The error of a test that is a program, based on its output and how it ended. A failed check
     takes precedence over any other error, because clients also log errors that they have
     handled."""
     lines = output.splitlines()
     if checks := [line for line in lines if _CHECK.search(line)]:
-        return Error(f"{how}: {checks[0].strip()}")
-    return of_application(output, how) if any(map(_ERROR.search, lines)) else Error(how)
+        return Error(f"{exit_text}: {checks[0].strip()}")
+    return of_application(output, exit_text) if any(map(_ERROR.search, lines)) else Error(exit_text)
 
 
-def of_application(output: str, how: str) -> Error:
+def of_application(output: str, exit_text: str) -> Error:
     """The error with which a program has ended: the last one in its output."""
     lines = [line for line in output.splitlines() if line.strip()]
     errors = [index for index, line in enumerate(lines) if _ERROR.search(line)]
     if not errors:
-        return Error(": ".join([how, *lines[-1:]]), "\n".join(lines[-LAST_LINES:]))
+        return Error(": ".join([exit_text, *lines[-1:]]), "\n".join(lines[-LAST_LINES:]))
     causes = [lines[index] for index in errors] if _CHAINED.search(output) else []
     reasons = [line for line in (*causes, *lines[errors[-1] :]) if not _CHECK.search(line)]
-    return Error(f"{how}: {lines[errors[-1]].strip()}", "\n".join(reasons))
+    return Error(f"{exit_text}: {lines[errors[-1]].strip()}", "\n".join(reasons))
 
 
 def _with_causes(error: BaseException) -> Iterator[BaseException]:

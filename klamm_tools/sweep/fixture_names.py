@@ -7,9 +7,9 @@ import pytest
 if TYPE_CHECKING:  # As in `klamm_tools.pytest_plugin`.
     from klamm_tools.testing import Cluster
 
-WIDE = ("kafka_session", "kafka_module")
+WIDE_FIXTURES = ("kafka_session", "kafka_module")
 """The fixtures whose cluster outlives a test, the widest first."""
-FIXTURES = (*WIDE, "kafka")
+FIXTURES = (*WIDE_FIXTURES, "kafka")
 
 CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
 """In the stash of a test: the running cluster that it uses."""

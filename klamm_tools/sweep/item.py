@@ -19,7 +19,7 @@ from _pytest.runner import runtestprotocol
 
 from klamm_tools.local_cluster.host.remote import Remote
 from klamm_tools.sweep import errors
-from klamm_tools.sweep.fixture_names import CLUSTER, WIDE
+from klamm_tools.sweep.fixture_names import CLUSTER, WIDE_FIXTURES
 from klamm_tools.sweep.report import Report
 from klamm_tools.sweep.runs import Run
 from klamm_tools.sweep.search import Attempt, Settings, search
@@ -48,7 +48,9 @@ class SweptRun:
         self.result = Run()
         self.watch: Remote[Watch] | None = None
         self.leftovers: Remote[Leftovers] | None = None
-        self.outlives_test = any(name in getattr(item, "fixturenames", ()) for name in WIDE)
+        self.outlives_test = any(
+            name in getattr(item, "fixturenames", ()) for name in WIDE_FIXTURES
+        )
         """Whether the cluster belongs to the module or the session, and so is not reset."""
         self._item = item
         self._attempt = attempt
@@ -78,7 +80,7 @@ class SweptRun:
         self._begin()
         if self.watch is not None:
             # A fault that is set in the test does not see the requests of fixtures.
-            self.result.by_fixtures = self.watch.read("matches")
+            self.result.fixture_matches = self.watch.read("matches")
         began_s = _now_s()
         with self._limited(self._limit_s, self._why_to_stop):
             yield
@@ -113,19 +115,19 @@ class SweptRun:
         """Stop the block after a time, or as soon as `why_to_stop` gives a reason."""
         end_s = _now_s() + limit_s
 
-        def look(*_: object) -> None:
+        def on_alarm(*_: object) -> None:
             if why := why_to_stop() or (_now_s() >= end_s and f"after {limit_s:.0f} s"):
                 self.result.is_stopped = True
                 signal.setitimer(signal.ITIMER_REAL, STOP_AGAIN_S, STOP_AGAIN_S)
                 raise StillRunning(f"the test was stopped {why}")
 
-        before = signal.signal(signal.SIGALRM, look)
+        previous_handler = signal.signal(signal.SIGALRM, on_alarm)
         timer = signal.setitimer(signal.ITIMER_REAL, POLL_S, POLL_S)
         try:
             yield
         finally:
             signal.setitimer(signal.ITIMER_REAL, *timer)
-            signal.signal(signal.SIGALRM, before)
+            signal.signal(signal.SIGALRM, previous_handler)
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_makereport(
@@ -155,7 +157,7 @@ def _run(item: pytest.Item, attempt: Attempt) -> Run:
     run = SweptRun(item, attempt)
     plugins = item.config.pluginmanager
     plugins.register(run)
-    properties = len(item.user_properties)
+    property_count = len(item.user_properties)
     # pytest makes one instance of the class for a test, not one for each run.
     attributes = getattr(getattr(item, "instance", None), "__dict__", {})
     attributes_before = dict(attributes)
@@ -164,7 +166,7 @@ def _run(item: pytest.Item, attempt: Attempt) -> Run:
         runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
     finally:
         plugins.unregister(run)
-        del item.user_properties[properties:]
+        del item.user_properties[property_count:]
         attributes.clear()
         attributes.update(attributes_before)
         item._report_sections.clear()  # noqa: SLF001  Otherwise, the last run shows all output.

@@ -28,7 +28,7 @@ class Harm(StrEnum):
     """An application exited for good, or input is left over although nobody got an error."""
     INVENTED = "invented"
     """The output has more records, although no input was delivered twice."""
-    DOUBLED = "duplicates"
+    DUPLICATED = "duplicates"
     FAILED = "failed"
     """The test has failed, and no harm to records was seen."""
     NOTICED = "noticed"
@@ -56,82 +56,86 @@ class Outcome:
     """What has happened to records and applications, in sentences."""
 
 
-def judge(trial: Trial, run: Run, usual: Sequence[Run], demands: Strictness) -> Outcome | None:
-    """Judge what a fault did in a run, or return None if there is nothing to report. `usual` are
-    runs without faults."""
+def judge(
+    trial: Trial, run: Run, baseline: Sequence[Run], strictness: Strictness
+) -> Outcome | None:
+    """Judge what a fault did in a run, or return None if there is nothing to report. `baseline` has
+    the runs without faults."""
     then = trial.fault.then
-    data = difference(usual, run, odd=then in (faults.TOMBSTONE, faults.UNDECODABLE))
-    harm = _harm(trial.fault, run, usual, data)
+    diff = difference(baseline, run, injected_count=then in (faults.TOMBSTONE, faults.UNDECODABLE))
+    harm = _harm(trial.fault, run, baseline, diff)
     if harm is None:
         return None
     is_finding = harm in (Harm.CRASHED, Harm.LOST, Harm.STUCK, Harm.INVENTED)
-    is_finding |= harm is Harm.DOUBLED and (demands.exactly_once or data.has_more_in_transactions)
-    is_finding |= demands.strict and run.error is not None and then != faults.UNDECODABLE
-    return Outcome(trial, run, harm, is_finding and run.hits > 0, described(run, data))
+    is_finding |= harm is Harm.DUPLICATED and (
+        strictness.exactly_once or diff.has_more_in_transactions
+    )
+    is_finding |= strictness.strict and run.error is not None and then != faults.UNDECODABLE
+    return Outcome(trial, run, harm, is_finding and run.hits > 0, describe_run(run, diff))
 
 
-def _harm(fault: Fault, run: Run, usual: Sequence[Run], data: Difference) -> Harm | None:
-    kinds = {fact.kind for fact in run.facts} - {fact.kind for fact in usual[0].facts}
+def _harm(fault: Fault, run: Run, baseline: Sequence[Run], diff: Difference) -> Harm | None:
+    kinds = {fact.kind for fact in run.facts} - {fact.kind for fact in baseline[0].facts}
     # After an undecodable value, a consumer may restart or drop a batch, as long as it continues.
     if fault.then != faults.UNDECODABLE:
         if not all(error.comes_from(fault.then) for error in run.crashes):
             return Harm.CRASHED
-        if _is_lost(fault, run, usual, data):
+        if _is_lost(fault, run, baseline, diff):
             return Harm.LOST
-    if _is_stuck(fault, run, usual, data):
+    if _is_stuck(fault, run, baseline, diff):
         return Harm.STUCK
-    if data.has_more and fault.then == faults.PRODUCTION_LOG:
+    if diff.has_more and fault.then == faults.PRODUCTION_LOG:
         return Harm.INVENTED  # Other faults deliver records again, or add one to the input.
-    if (data.has_more and fault.then not in faults.ODD_RECORDS) or FactKind.RESENT in kinds:
-        return Harm.DOUBLED
+    if (diff.has_more and fault.then not in faults.ODD_RECORDS) or FactKind.RESENT in kinds:
+        return Harm.DUPLICATED
     if run.error is not None:
         return Harm.FAILED
     return Harm.NOTICED if run.crashes or FactKind.OTHER in kinds else None
 
 
-def _is_lost(fault: Fault, run: Run, usual: Sequence[Run], data: Difference) -> bool:
+def _is_lost(fault: Fault, run: Run, baseline: Sequence[Run], diff: Difference) -> bool:
     was_refused = any(fact.kind is FactKind.MISSING for fact in run.facts)
-    is_missing = data.has_fewer if data.has_output else was_refused
-    if not is_missing or not (data.has_all_input or was_refused):
+    is_missing = diff.has_fewer if diff.has_output else was_refused
+    if not is_missing or not (diff.has_all_input or was_refused):
         return False
-    if data.has_output and data.uncommitted is not None:
-        return data.uncommitted == 0
+    if diff.has_output and diff.uncommitted is not None:
+        return diff.uncommitted == 0
     # No commit says that the work was done, so the record is lost if somebody came to read it and
     # nobody got the error.
     refused = (one for one in run.requests if one.api == "Produce" and not one.is_done)
-    written = {topic for one in refused for topic in topics_of(one)} | outputs(usual[0].requests)
+    written = {topic for one in refused for topic in topics_of(one)} | outputs(baseline[0].requests)
     reads = (one for one in run.requests if one.api in ("Fetch", "ListOffsets"))
     is_sought = any(written.intersection(topics_of(one)) for one in reads)
     is_raised = any(one.comes_from(fault.then) for one in (run.error, *run.crashes) if one)
     return run.error is not None and not is_raised and is_sought
 
 
-def _is_stuck(fault: Fault, run: Run, usual: Sequence[Run], data: Difference) -> bool:
-    if _count_gone(run) > max(map(_count_gone, usual)):
+def _is_stuck(fault: Fault, run: Run, baseline: Sequence[Run], diff: Difference) -> bool:
+    if _count_gone(run) > max(map(_count_gone, baseline)):
         return True
     if run.error is None or run.error.comes_from(fault.then):
         return False
-    if data.has_output:
-        return data.has_fewer and bool(data.uncommitted)
+    if diff.has_output:
+        return diff.has_fewer and bool(diff.uncommitted)
     # Only commits show such a consumer's progress, and it need not repeat a commit that got an
     # error.
-    return bool(data.uncommitted) and not (fault.api == "OffsetCommit" and fault.error)
+    return bool(diff.uncommitted) and not (fault.api == "OffsetCommit" and fault.error)
 
 
 def _count_gone(run: Run) -> int:
     return sum(application.is_gone for application in run.applications)
 
 
-def described(run: Run, data: Difference) -> list[str]:
+def describe_run(run: Run, diff: Difference) -> list[str]:
     """What has happened to records and applications, in sentences."""
-    lines = [*(fact.text for fact in run.facts), *data.lines]
+    lines = [*(fact.text for fact in run.facts), *diff.lines]
     if any(fact.kind is FactKind.RESENT for fact in run.facts):
         lines.append("With enable.idempotence=true, brokers recognize a client's own retries.")
-    if not data.has_all_input:
+    if not diff.has_all_input:
         lines.append("The test ended before it had written all its input.")
-    if data.uncommitted:
-        lines.append(f"Input records that no group has committed: {data.uncommitted}.")
-    elif data.uncommitted == 0 and (data.has_fewer or (run.error and not data.has_output)):
+    if diff.uncommitted:
+        lines.append(f"Input records that no group has committed: {diff.uncommitted}.")
+    elif diff.uncommitted == 0 and (diff.has_fewer or (run.error and not diff.has_output)):
         lines.append("All input is committed, so it will not be processed again.")
     for application in run.applications:
         if count := len(application.errors):

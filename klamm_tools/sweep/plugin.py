@@ -132,11 +132,11 @@ def _sweep(item: pytest.Item) -> None:
 
     config = item.config
     option = item.config.getoption
-    demands = Strictness(option("klamm_sweep_exactly_once"), option("klamm_sweep_strict"))
+    strictness = Strictness(option("klamm_sweep_exactly_once"), option("klamm_sweep_strict"))
     faults = option("klamm_sweep_all"), option("klamm_sweep_only")
     config.stash[REPORTS].append(report := Report(item.nodeid, _accepted(config)))
     _write_line(config, f"sweeping {item.nodeid}")
-    settings = Settings(option("klamm_sweep_timeout"), *faults, demands)
+    settings = Settings(option("klamm_sweep_timeout"), *faults, strictness)
     sweep(item, report, settings, lambda line: _write_line(config, f"  {line}"))
     item.stash[SWEPT] = report
 
@@ -146,8 +146,8 @@ def _accepted(config: pytest.Config) -> list["Accepted"]:
 
     if ACCEPTED not in config.stash:
         try:
-            named = config.getoption("klamm_sweep_accepted")
-            config.stash[ACCEPTED] = read_accepted(named, config.rootpath)
+            explicit_path = config.getoption("klamm_sweep_accepted")
+            config.stash[ACCEPTED] = read_accepted(explicit_path, config.rootpath)
         except ValueError as error:
             raise pytest.UsageError(str(error)) from None
     return config.stash[ACCEPTED]

@@ -21,7 +21,7 @@ HEADINGS = {
     Harm.LOST: "Records are lost",
     Harm.STUCK: "The consumer is stuck",
     Harm.INVENTED: "Records are invented",
-    Harm.DOUBLED: "Records are written twice",
+    Harm.DUPLICATED: "Records are written twice",
     Harm.FAILED: "The test fails, though no records are harmed,",
     Harm.NOTICED: "Something unexpected happens, though the test passes,",
 }
@@ -51,7 +51,7 @@ class Report:
     """Why there are no faults to try."""
     unfinished: str = "it was interrupted"
     """Why the list of faults was not finished; empty if it was."""
-    without_fault: Run | None = None
+    failed_baseline: Run | None = None
     """A run without faults that has failed, which ends the sweep."""
     planned: list[Trial] = field(default_factory=list)
     unchosen: list[Trial] = field(default_factory=list)
@@ -69,30 +69,32 @@ class Report:
     @property
     def findings(self) -> list[Outcome]:
         """The findings that are not accepted."""
-        return [one for one in self.outcomes if one.is_finding and not self._accepting(one)]
+        return [one for one in self.outcomes if one.is_finding and not self._matching_accepted(one)]
 
     @property
     def notes(self) -> list[Outcome]:
         return [one for one in self.outcomes if not one.is_finding]
 
     @property
-    def known(self) -> list[Accepted]:
+    def accepted_and_found(self) -> list[Accepted]:
         """The accepted findings that were found again."""
-        return [*dict.fromkeys(line for one in self.outcomes for line in self._accepting(one))]
+        return [
+            *dict.fromkeys(line for one in self.outcomes for line in self._matching_accepted(one))
+        ]
 
     @property
-    def gone(self) -> list[Accepted]:
+    def accepted_and_gone(self) -> list[Accepted]:
         """This test's accepted findings that were looked for but not found."""
         untried = [one.what for one in self.unchosen]
         tried = [one.what for one in self.planned]
         return [
             line
             for line in ([] if self.unfinished or self.unsuitable else self.accepted)
-            if line.test == self.test and line not in self.known
+            if line.test == self.test and line not in self.accepted_and_found
             if any(map(line.is_about, tried)) or not any(map(line.is_about, untried))
         ]
 
-    def _accepting(self, outcome: Outcome) -> list[Accepted]:
+    def _matching_accepted(self, outcome: Outcome) -> list[Accepted]:
         return [
             line
             for line in (self.accepted if outcome.is_finding else ())
@@ -104,7 +106,7 @@ class Report:
         if self.unsuitable:
             return f"not swept because {self.unsuitable}"
         counts = [_counted(len(self.findings), "finding")]
-        counts += [f"{len(self.known)} accepted"] if self.known else []
+        counts += [f"{len(self.accepted_and_found)} accepted"] if self.accepted_and_found else []
         counts += [_counted(len(self.notes), "note")] if self.notes else []
         if self.unfinished:
             found = f"; {', '.join(counts)} in {self.done} of {len(self.planned)} faults"
@@ -117,20 +119,20 @@ class Report:
     def text(self) -> str:
         """The report for the terminal, with the findings last. The result is the last line of a
         command's report, and the heading of each pytest report."""
-        lines = [f"Note: {self._in_full(one)}" for one in self.notes]
-        lines += [f"Accepted: {line}" for line in self.known]
-        lines += [f"Accepted, but no longer found: {line}" for line in self.gone]
+        lines = [f"Note: {self._outcome_text(one)}" for one in self.notes]
+        lines += [f"Accepted: {line}" for line in self.accepted_and_found]
+        lines += [f"Accepted, but no longer found: {line}" for line in self.accepted_and_gone]
         lines += [
             f"Not tried, because the request was never sent: {t.what}" for t in self.without_hit
         ]
-        lines += [f"FINDING: {self._in_full(one)}" for one in self.findings]
+        lines += [f"FINDING: {self._outcome_text(one)}" for one in self.findings]
         if self.unconfirmed is not None:
-            lines.append(f"Not confirmed: {self._in_full(self.unconfirmed)}")
-        lines += _outputs(self.without_fault) if self.without_fault else ()
+            lines.append(f"Not confirmed: {self._outcome_text(self.unconfirmed)}")
+        lines += _outputs(self.failed_baseline) if self.failed_baseline else ()
         result = f"{self.test}: {self.result()}"
         return "\n".join((*lines, result) if self.command else (result, *lines)).rstrip()
 
-    def _in_full(self, outcome: Outcome) -> str:
+    def _outcome_text(self, outcome: Outcome) -> str:
         run = outcome.run
         what = outcome.trial.what
         lines = [
@@ -140,29 +142,29 @@ class Report:
         if run.error or run.crashes or outcome.is_finding:
             lines += _outputs(run)
         if outcome.is_finding:
-            lines += _end_of("the cluster's timeline", run.timeline)
-        lines += self._repetition(outcome)
+            lines += _tail("the cluster's timeline", run.timeline)
+        lines += self._how_to_reproduce(outcome)
         if outcome.is_finding:
             accepted = Accepted(self.test, outcome.harm, what)
             lines += [f"To accept this finding, add this line to {FILE}:", f"  {accepted}"]
         return "\n".join((f"{HEADINGS[outcome.harm]} if {what}.", *_indented(lines), ""))
 
-    def _repetition(self, outcome: Outcome) -> list[str]:
+    def _how_to_reproduce(self, outcome: Outcome) -> list[str]:
         """How to see an outcome again: a heading, and the line to paste."""
         fault = outcome.trial.fault
-        before = outcome.run.by_fixtures
+        fixture_matches = outcome.run.fixture_matches
         if self.command:
             wanted = json.dumps(fault.to_dict(), ensure_ascii=False)
             words = ("klamm", "sweep", *self.options, "--fault", wanted, "--", *self.command)
             return ["To run the test with only this fault:", f"  {shlex.join(words)}"]
         where = "once the topic exists" if fault.topic else "at the beginning"
         comment = ""
-        if before > fault.after:
+        if fixture_matches > fault.after:
             where = f"to the first fixture that uses kafka, {where}"
         else:
-            fault = replace(fault, after=fault.after - before)
-        if (aim := outcome.trial.aim) and not before:
-            comment = f"  # or, exactly: topic=NAME, after={aim.after}"
+            fault = replace(fault, after=fault.after - fixture_matches)
+        if (target := outcome.trial.target) and not fixture_matches:
+            comment = f"  # or, exactly: topic=NAME, after={target.after}"
         return [f"To write a test with this fault, add {where}:", f"  {fault_line(fault)}{comment}"]
 
     def to_dict(self) -> dict[str, object]:
@@ -175,8 +177,8 @@ class Report:
             "done": self.done,
             "findings": [_to_dict(one) for one in self.findings],
             "notes": [_to_dict(one) for one in self.notes],
-            "accepted": [str(line) for line in self.known],
-            "accepted_and_gone": [str(line) for line in self.gone],
+            "accepted": [str(line) for line in self.accepted_and_found],
+            "accepted_and_gone": [str(line) for line in self.accepted_and_gone],
             "passed": self.passed,
             "without_hit": [trial.what for trial in self.without_hit],
         }
@@ -197,12 +199,12 @@ def _to_dict(outcome: Outcome) -> dict[str, object]:
 
 
 def _outputs(run: Run) -> Iterator[str]:
-    yield from _end_of("the test's output", run.output)
+    yield from _tail("the test's output", run.output)
     for application in run.applications:
-        yield from _end_of(f"the log of {application.name}", application.output)
+        yield from _tail(f"the log of {application.name}", application.output)
 
 
-def _end_of(name: str, text: str) -> list[str]:
+def _tail(name: str, text: str) -> list[str]:
     lines = [line[:LINE_CHARACTERS_MAX] for line in text.splitlines() if line.strip()]
     return [f"Last lines of {name}:", *_indented(lines[-LINES_MAX:])] if lines else []
 

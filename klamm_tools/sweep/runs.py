@@ -8,7 +8,7 @@ from typing import NamedTuple
 from klamm.faults.fault import OBSERVER, TEST_PRODUCER
 from klamm.faults.recorded import RecordedRequest
 from klamm_tools.sweep.errors import Error
-from klamm_tools.sweep.verdict import Fact, TopicContents, some, value_text
+from klamm_tools.sweep.verdict import Fact, TopicContents, join_some, value_text
 
 
 class ApplicationRun(NamedTuple):
@@ -42,7 +42,7 @@ class Run:
     applications: Sequence[ApplicationRun] = ()
     hits: int = 0
     """How often the fault has happened."""
-    by_fixtures: int = 0
+    fixture_matches: int = 0
     """How many requests that match the fault were sent before the test function began."""
     timeline: str = ""
     facts: Sequence[Fact] = ()
@@ -111,60 +111,63 @@ class Difference(NamedTuple):
     runs without faults leave some, too."""
 
 
-def difference(usual: Sequence[Run], run: Run, odd: int = 0) -> Difference:
+def difference(baseline: Sequence[Run], run: Run, injected_count: int = 0) -> Difference:
     """Compare a run's data with that of runs without faults. Values are compared if those runs
-    agree on them, and otherwise record counts, if they agree on those. `odd` is the number of
-    records that a fault added to the input."""
-    lasting = set.intersection(*(set(one.topics) for one in usual))
+    agree on them, and otherwise record counts, if they agree on those. `injected_count` is the
+    number of records that a fault added to the input."""
+    stable_names = set.intersection(*(set(one.topics) for one in baseline))
     # A consumer that is stuck may not have fetched its input.
-    read = inputs(run.requests) | (inputs(usual[0].requests) & lasting)
-    first, *others = (_written(one, lasting, inputs(one.requests)) for one in usual)
+    input_topics = inputs(run.requests) | (inputs(baseline[0].requests) & stable_names)
+    first, *others = (_output_values(one, stable_names, inputs(one.requests)) for one in baseline)
     if unknown := outputs(run.requests) - run.topics.keys():
         # The test has deleted these topics, or they could not be read. That is not a loss.
-        first = {key: first[key] for key in first.keys() & lasting - unknown}
-    now = _written(run, lasting, read)
+        first = {key: first[key] for key in first.keys() & stable_names - unknown}
+    actual = _output_values(run, stable_names, input_topics)
     lines = []
-    doubled_in = set()
-    compared = 0
-    surplus = sum(values.total() for key, values in now.items() if not first.get(key))
+    topics_with_duplicates = set()
+    compared_count = 0
+    surplus = sum(values.total() for key, values in actual.items() if not first.get(key))
     elsewhere = surplus  # Such as dead letters.
     for key, expected in sorted(first.items()):
         if not expected or any(
             one.get(key, Counter()).total() != expected.total() for one in others
         ):
             continue
-        values = now.get(key, Counter())
+        values = actual.get(key, Counter())
         name = key or "The output"
-        compared += expected.total()
+        compared_count += expected.total()
         more = values.total() - expected.total()
         if all(other.get(key) == expected for other in others):
             missing = expected - values
             extra = values - expected
-            doubled = [value for value in extra if value in expected]
+            duplicates = [value for value in extra if value in expected]
             new = [value for value in extra if value not in expected]
-            lines += [f"{name} is missing {_some(missing)}."] if missing else []
-            lines += [f"{name} has duplicates of {_some(doubled)}."] if doubled else []
-            lines += [f"{name} unexpectedly has {_some(new)}."] if new else []
+            lines += [f"{name} is missing {_join_values(missing)}."] if missing else []
+            lines += [f"{name} has duplicates of {_join_values(duplicates)}."] if duplicates else []
+            lines += [f"{name} unexpectedly has {_join_values(new)}."] if new else []
             surplus += len(new) - missing.total()
-            doubled_in |= {key} if doubled else set()
+            topics_with_duplicates |= {key} if duplicates else set()
         elif more:
             lines += [
                 f"{name} has {values.total()} records, but {expected.total()} without the fault."
             ]
             surplus += more
-            doubled_in |= {key} if more > 0 else set()
+            topics_with_duplicates |= {key} if more > 0 else set()
     in_transactions = {
-        name if name in lasting else "" for name, one in run.topics.items() if one.is_transactional
+        name if name in stable_names else ""
+        for name, one in run.topics.items()
+        if one.is_transactional
     }
-    left = uncommitted(run, read)
+    left = uncommitted(run, input_topics)
     return Difference(
         lines,
-        has_output=compared > 0,
+        has_output=compared_count > 0,
         has_fewer=surplus < 0,
-        has_more=bool(doubled_in) or (compared > 0 and surplus > elsewhere),
-        has_more_in_transactions=bool(doubled_in & in_transactions),
-        has_all_input=_count(run, read) - odd >= _count(usual[0], inputs(usual[0].requests)),
-        uncommitted=left if left == 0 or commits_all(usual) else None,
+        has_more=bool(topics_with_duplicates) or (compared_count > 0 and surplus > elsewhere),
+        has_more_in_transactions=bool(topics_with_duplicates & in_transactions),
+        has_all_input=_count(run, input_topics) - injected_count
+        >= _count(baseline[0], inputs(baseline[0].requests)),
+        uncommitted=left if left == 0 or commits_all(baseline) else None,
     )
 
 
@@ -179,11 +182,13 @@ def uncommitted(run: Run, topics: set[str]) -> int | None:
     return sum(run.topics[topic].uncommitted for topic in known) if known else None
 
 
-def _written(run: Run, lasting: set[str], read: set[str]) -> dict[str, Counter[bytes | None]]:
+def _output_values(
+    run: Run, stable_names: set[str], input_topics: set[str]
+) -> dict[str, Counter[bytes | None]]:
     """The values in each output. Outputs whose names are new in each run count as one, named ""."""
     found: dict[str, Counter[bytes | None]] = {}
-    for topic in sorted((outputs(run.requests) - read) & run.topics.keys()):
-        key = topic if topic in lasting else ""
+    for topic in sorted((outputs(run.requests) - input_topics) & run.topics.keys()):
+        key = topic if topic in stable_names else ""
         found.setdefault(key, Counter()).update(run.topics[topic].values)
     return found
 
@@ -193,5 +198,5 @@ def _count(run: Run, topics: set[str]) -> int:
     return sum(one.values.total() for name, one in run.topics.items() if name in topics)
 
 
-def _some(values: Iterable[bytes | None]) -> str:
-    return some([value_text(value) for value in values])
+def _join_values(values: Iterable[bytes | None]) -> str:
+    return join_some([value_text(value) for value in values])

@@ -11,7 +11,7 @@ from klamm.faults.fault import GROUP_OUTCOMES
 from klamm_tools.sweep.judgement import Outcome, Strictness, judge
 from klamm_tools.sweep.report import Report
 from klamm_tools.sweep.runs import Run, commits_all, difference, inputs, uncommitted
-from klamm_tools.sweep.trials import Scope, Trial, is_chosen, planned
+from klamm_tools.sweep.trials import Scope, Trial, is_chosen, plan_trials
 
 RUN_S = 5.0
 RUN_FACTOR = 2.0
@@ -25,7 +25,7 @@ COMMIT_S = 7.0
 EFFECT_S = 2.0
 """How long code that does not commit all its input gets, after a test with a fault."""
 
-AGAIN_FACTOR = 2.5
+CONFIRM_FACTOR = 2.5
 """A run that confirms a finding gets this many times as long, so that a slow test or a busy machine
 is not mistaken for a stuck consumer."""
 
@@ -38,7 +38,7 @@ class Settings(NamedTuple):
     is_all: bool = False
     only: Collection[str] = ()
     """With `is_all`, it chooses the faults; see `trials.is_chosen`."""
-    demands: Strictness = Strictness()
+    strictness: Strictness = Strictness()
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,23 +50,23 @@ class Attempt:
     """When the test is stopped."""
     settle_s: float = COMMIT_S
     """How long to wait after the test until `is_settled`."""
-    usual: Sequence[Run] = ()
+    baseline: Sequence[Run] = ()
     """The first two runs, which had no faults. It is empty during those two runs."""
 
     def is_settled(self, run: Run) -> bool:
         """Whether waiting would change nothing, because the input is committed and the output is
         complete."""
-        if not self.usual:
+        if not self.baseline:
             return not uncommitted(run, inputs(run.requests))
-        data = difference(self.usual, run)
-        has_input = bool(inputs(self.usual[0].requests))
-        return not data.has_fewer and (data.uncommitted == 0 or not has_input)
+        diff = difference(self.baseline, run)
+        has_input = bool(inputs(self.baseline[0].requests))
+        return not diff.has_fewer and (diff.uncommitted == 0 or not has_input)
 
     @property
     def needs_applications(self) -> bool:
         """Whether to stop the test when its applications are gone. In some tests they are jobs,
         which exit on their own."""
-        return bool(self.usual) and not any(one.is_gone for one in self.usual[0].applications)
+        return bool(self.baseline) and not any(one.is_gone for one in self.baseline[0].applications)
 
 
 RunTest = Callable[[Attempt], Run]
@@ -84,36 +84,36 @@ def search(
         settings: What the user asked for.
         on_progress: Receives a progress line before each run.
     """
-    usual: list[Run] = []
+    baseline: list[Run] = []
     for number in (1, 2):
         on_progress(f"run {number} of 2 without faults")
-        usual.append(last := run(Attempt(None, settings.timeout_s)))
+        baseline.append(last := run(Attempt(None, settings.timeout_s)))
         if last.is_skipped:
             report.unsuitable = "it is skipped"
             report.unfinished = ""
             return
         if failure := _failure(last):
             report.unfinished = f"it fails without faults: {failure}"
-            report.without_fault = last
+            report.failed_baseline = last
             return
-    has_applications = bool(usual[0].applications)
+    has_applications = bool(baseline[0].applications)
     # An application knows only one broker's address, and could not start again without that broker.
-    scope = Scope(not has_applications and all(one.can_kill for one in usual), has_applications)
-    for trial in planned(usual[0].requests, usual[1].requests, scope):
+    scope = Scope(not has_applications and all(one.can_kill for one in baseline), has_applications)
+    for trial in plan_trials(baseline[0].requests, baseline[1].requests, scope):
         is_wanted = is_chosen(trial, settings.only, is_all=settings.is_all)
         (report.planned if is_wanted else report.unchosen).append(trial)
     if not report.planned:
-        report.unsuitable = _why_no_trials(report, usual)
+        report.unsuitable = _why_no_trials(report, baseline)
         report.unfinished = ""
         return
-    searching = _Search(report, run, usual, settings.demands, on_progress)
+    searching = _Search(report, run, baseline, settings.strictness, on_progress)
     for number, trial in enumerate(report.planned, start=1):
         on_progress(f"{number} of {len(report.planned)}: {trial.what}")
         if any(one.is_finding and one.trial.cause == trial.cause for one in report.outcomes):
             on_progress("  skipped: a similar fault has already shown a finding")
         else:
             searching.run_trial(trial)
-        if report.without_fault is not None:
+        if report.failed_baseline is not None:
             return
         report.done = number
     missed = [trial.what for trial in report.without_hit if trial.is_first]
@@ -127,35 +127,35 @@ class _Search:
         self,
         report: Report,
         run: RunTest,
-        usual: Sequence[Run],
-        demands: Strictness,
+        baseline: Sequence[Run],
+        strictness: Strictness,
         on_progress: Callable[[str], None],
     ) -> None:
         self._report = report
         self._run = run
-        self._usual = usual
-        self._demands = demands
+        self._baseline = baseline
+        self._strictness = strictness
         self._on_progress = on_progress
-        self._limit_s = RUN_S + RUN_FACTOR * max(one.took_s for one in usual)
-        self._settle_s = COMMIT_S if commits_all(usual) else EFFECT_S
+        self._limit_s = RUN_S + RUN_FACTOR * max(one.took_s for one in baseline)
+        self._settle_s = COMMIT_S if commits_all(baseline) else EFFECT_S
 
     def run_trial(self, trial: Trial) -> None:
         """Run the test with a fault, and add what that shows to the report."""
         report = self._report
-        run, outcome = self._judged(trial, 1.0)
+        run, outcome = self._run_and_judge(trial, 1.0)
         if not run.hits and trial.is_first:
             self._on_progress("  not triggered; trying again")
-            run, outcome = self._judged(trial, AGAIN_FACTOR)
+            run, outcome = self._run_and_judge(trial, CONFIRM_FACTOR)
         if outcome and outcome.is_finding:
             self._on_progress(f"  possible finding ({outcome.harm}); running again to confirm")
             report.unconfirmed = outcome  # Ctrl-C may come first.
-            run, outcome = self._judged(trial, AGAIN_FACTOR)
+            run, outcome = self._run_and_judge(trial, CONFIRM_FACTOR)
         if outcome and (outcome.is_finding or (outcome.run.error and not run.hits)):
             self._on_progress("  running again without the fault")
             # A failed run may leave something behind that makes all later runs fail.
-            check = self._run(Attempt(None, AGAIN_FACTOR * self._limit_s, 0.0, self._usual))
+            check = self._run(Attempt(None, CONFIRM_FACTOR * self._limit_s, 0.0, self._baseline))
             if failure := _failure(check):
-                report.without_fault = check
+                report.failed_baseline = check
                 report.unfinished = (
                     f"it now fails even without faults: {failure}. Does a run leave something "
                     "behind, such as an unclosed client?"
@@ -173,10 +173,10 @@ class _Search:
         else:
             report.passed.append(trial.what)
 
-    def _judged(self, trial: Trial, factor: float) -> tuple[Run, Outcome | None]:
+    def _run_and_judge(self, trial: Trial, factor: float) -> tuple[Run, Outcome | None]:
         limit_s = self._limit_s + (REBALANCE_S if trial.fault.then in GROUP_OUTCOMES else 0)
-        run = self._run(Attempt(trial, factor * limit_s, factor * self._settle_s, self._usual))
-        return run, judge(trial, run, self._usual, self._demands)
+        run = self._run(Attempt(trial, factor * limit_s, factor * self._settle_s, self._baseline))
+        return run, judge(trial, run, self._baseline, self._strictness)
 
 
 def _failure(run: Run) -> str:
@@ -185,10 +185,10 @@ def _failure(run: Run) -> str:
     return next(crashed, str(run.error or ""))
 
 
-def _why_no_trials(report: Report, usual: Sequence[Run]) -> str:
+def _why_no_trials(report: Report, baseline: Sequence[Run]) -> str:
     if report.unchosen:
         return "none of the selected faults applies to its requests; the full list has others"
-    if not usual[0].requests:
+    if not baseline[0].requests:
         return "it sent nothing to the cluster"
     return (
         "the code under test did not produce, fetch, commit or change topics with its own client; "

@@ -7,7 +7,7 @@ tries all KINDS on all requests, and tries each kind once before repeating any.
 A request is identified by its subject and its position among similar requests, never by time, so
 that the next run hits the same request. Names that change on every run, such as `orders-7f3a`, are
 identified as the first new topic, the second, and so on. A fault cannot name such a topic, so it
-counts all requests to that API instead (see `Aim`). Partitions are ignored, because a producer
+counts all requests to that API instead (see `Target`). Partitions are ignored, because a producer
 without keys picks different ones on each run.
 """
 
@@ -113,7 +113,7 @@ Subject = tuple[str, tuple[NamedSelector, ...]]
 """An API, and the names that one of its requests is about."""
 
 
-class Aim(NamedTuple):
+class Target(NamedTuple):
     """Which Produce request a fault is meant for, if it cannot name the topic. Counting all
     requests is not enough, because producers batch their records differently in each run."""
 
@@ -123,21 +123,21 @@ class Aim(NamedTuple):
     """How many requests for the topic are handled as usual."""
 
 
-class Aiming:
-    """Follows the matching requests of one run; see `Aim`."""
+class TargetFilter:
+    """Follows the matching requests of one run; see `Target`."""
 
-    def __init__(self, aim: Aim) -> None:
-        self._aim = aim
+    def __init__(self, target: Target) -> None:
+        self._target = target
         self._topics: list[str] = []
-        self.passed_over = 0
+        self.skipped_count = 0
         """The number of requests for other topics."""
 
-    def is_meant(self, topics: Sequence[str]) -> bool:
-        """Whether the next request, which writes to these topics, is for the topic of the aim."""
+    def accepts(self, topics: Sequence[str]) -> bool:
+        """Whether the next request, which writes to these topics, is for the target's topic."""
         self._topics = [*dict.fromkeys([*self._topics, *topics])]
-        is_meant = not topics or self._aim.topic in map(self._topics.index, topics)
-        self.passed_over += not is_meant
-        return is_meant
+        accepts = not topics or self._target.topic in map(self._topics.index, topics)
+        self.skipped_count += not accepts
+        return accepts
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +152,7 @@ class Trial:
     same outcome. A killed broker also loses its response."""
     is_first: bool = True
     """Whether its request is the first of its kind, which every run sends."""
-    aim: Aim | None = None
+    target: Target | None = None
 
 
 class Scope(NamedTuple):
@@ -162,20 +162,22 @@ class Scope(NamedTuple):
     has_applications: bool = False
 
 
-def planned(
+def plan_trials(
     first: Sequence[RecordedRequest], second: Sequence[RecordedRequest], scope: Scope
 ) -> list[Trial]:
     """The full list of faults, in order, from the requests of two runs without faults."""
     plan = _Plan(first, second, scope)
     ranked = [
-        ((0 if trial.is_first else turn, rank), trial)
+        ((0 if trial.is_first else priority, rank), trial)
         for rank, kind in enumerate(KINDS)
         if plan.allows(kind)
-        for turn, trial in enumerate(plan.trials(kind))
+        for priority, trial in enumerate(plan.trials(kind))
     ]
     distinct: dict[object, Trial] = {}
     for _, trial in sorted(ranked, key=lambda item: item[0]):
-        distinct.setdefault((trial.fault, trial.aim), trial)  # A request can name several topics.
+        distinct.setdefault(
+            (trial.fault, trial.target), trial
+        )  # A request can name several topics.
     return [*distinct.values()]
 
 
@@ -204,9 +206,9 @@ class _Plan:
         self._second = second
         self._scope = scope
         self._names_of_second = _names(second)
-        self._lasting = _names(first) & self._names_of_second
-        self._ours = _similar(first, self._lasting)
-        self._theirs = _similar(second, self._lasting)
+        self._stable_names = _names(first) & self._names_of_second
+        self._first_groups = _group_similar(first, self._stable_names)
+        self._second_groups = _group_similar(second, self._stable_names)
         self._inputs = inputs(first)
         self._outputs = outputs(first)
 
@@ -232,24 +234,26 @@ class _Plan:
             yield from self._late_partitions()
             return
         candidates = []
-        for similar, requests in self._ours.items():
-            count = min(len(requests), len(self._theirs.get(similar, ())))
+        for similar, requests in self._first_groups.items():
+            count = min(len(requests), len(self._second_groups.get(similar, ())))
             for number, (index, subject) in enumerate(requests[:count]):
                 # The code's state at its last request differs most from its state at the first.
-                turn = 0 if number == 0 else 1 if number == count - 1 else number + 1
-                candidates += [(turn, number, index, subject, similar)] * (similar[0] == kind.api)
+                priority = 0 if number == 0 else 1 if number == count - 1 else number + 1
+                candidates += [(priority, number, index, subject, similar)] * (
+                    similar[0] == kind.api
+                )
         for _, number, index, subject, similar in sorted(candidates, key=lambda item: item[:3]):
             request = self._requests[index]
             topic = dict(subject[1]).get("topic")
             if not self._applies(kind, request, is_input=topic in self._inputs):
                 continue
-            selectors = dict(self._lasting.intersection(subject[1]))
+            selectors = dict(self._stable_names.intersection(subject[1]))
             fault, before = _fault(self._requests, index, selectors, kind)
-            needs_aim = kind.api == "Produce" and "topic" not in selectors
-            aim = _aim(before, request, str(topic)) if needs_aim else None
+            needs_target = kind.api == "Produce" and "topic" not in selectors
+            target = _target(before, request, str(topic)) if needs_target else None
             what = _sentence(kind, f"the {_ordinal(number + 1)} {self._request(subject)}")
             cause = similar, RESPONSE_LOST if kind.then == BROKER_KILLED else kind.then, kind.when
-            yield Trial(fault, what, cause, number == 0, aim)
+            yield Trial(fault, what, cause, number == 0, target)
 
     def _applies(self, kind: Kind, request: RecordedRequest, *, is_input: bool) -> bool:
         """Whether a kind of fault is tried at a request, depending on whether it is about an
@@ -270,11 +274,13 @@ class _Plan:
         """For each input that has records in several partitions: the first of them is late."""
         for topic in sorted(self._inputs):
             numbers = _partitions(self._requests, topic)
-            is_lasting = ("topic", topic) in self._lasting
-            if len(numbers) > 1 and (not is_lasting or numbers == _partitions(self._second, topic)):
+            has_stable_name = ("topic", topic) in self._stable_names
+            if len(numbers) > 1 and (
+                not has_stable_name or numbers == _partitions(self._second, topic)
+            ):
                 fault = Fault(
                     api="Fetch",
-                    topic=topic if is_lasting else None,
+                    topic=topic if has_stable_name else None,
                     partition=min(numbers),
                     then=RESPONSE_LATE,
                     delay_ms=LATE_MS,
@@ -336,20 +342,22 @@ def _names(requests: Sequence[RecordedRequest]) -> set[NamedSelector]:
     return {name for request in requests for _, names in _subjects(request) for name in names}
 
 
-Similar = dict[Subject, list[tuple[int, Subject]]]
+RequestGroups = dict[Subject, list[tuple[int, Subject]]]
 """The indexes of similar requests, each with its real names."""
 
 
-def _similar(requests: Sequence[RecordedRequest], lasting: Collection[NamedSelector]) -> Similar:
+def _group_similar(
+    requests: Sequence[RecordedRequest], stable_names: Collection[NamedSelector]
+) -> RequestGroups:
     """Group the requests that have the same subject. Names that change in each run are replaced by
     their number in order of appearance."""
     new: dict[NamedSelector, str] = {}
     counts: Counter[str] = Counter()
-    similar: Similar = defaultdict(list)
+    similar: RequestGroups = defaultdict(list)
     for index, request in enumerate(requests):
         for api, names in _subjects(request):
             for name in names:
-                if name not in lasting and name not in new:
+                if name not in stable_names and name not in new:
                     counts[name[0]] += 1
                     new[name] = f"(new name {counts[name[0]]})"
             known = tuple((name[0], new.get(name, name[1])) for name in names)
@@ -387,11 +395,13 @@ def _fault(
     return Fault.from_dict({**kind._asdict(), **selectors, "after": len(before)}), before
 
 
-def _aim(before: Sequence[RecordedRequest], request: RecordedRequest, topic: str) -> Aim | None:
+def _target(
+    before: Sequence[RecordedRequest], request: RecordedRequest, topic: str
+) -> Target | None:
     """None if no other topic is written first, so that counting all requests is exact."""
     topics = [*dict.fromkeys(name for one in (*before, request) for name in topics_of(one))]
     after = sum(topic in topics_of(one) for one in before)
-    return Aim(topics.index(topic), after) if after < len(before) else None
+    return Target(topics.index(topic), after) if after < len(before) else None
 
 
 _SENTENCES = {

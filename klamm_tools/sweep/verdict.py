@@ -38,11 +38,11 @@ NAMED_MAX = 3
 TEXT_MAX = 40
 """How many characters of a value are shown."""
 
-NOT_LOOKED_AT = "Not checked:"
+NOT_CHECKED = "Not checked:"
 """The prefix of lines that are not facts about the data."""
 
 GROUP_OFFSETS = "__consumer_offsets"
-_OFFSET_KEYS = (b"\0\0", b"\0\1")
+_OFFSET_KEY_VERSIONS = (b"\0\0", b"\0\1")
 """The versions that start the keys of committed offsets in this topic, followed by the group, topic
 and partition. In values, the offset follows the version."""
 
@@ -109,10 +109,10 @@ class Evidence:
 
     logs: Mapping[TopicPartition, Sequence[Batch]] = field(default_factory=dict)
     """The leaders' logs, including those of internal topics."""
-    noticed: Sequence[AffectedPartition | ReadStart] = ()
+    access_log: Sequence[AffectedPartition | ReadStart] = ()
     """What faults have affected, and where clients have begun to read, in this order."""
     knows_reads: bool = False
-    """Whether `noticed` has all reads."""
+    """Whether `access_log` has all reads."""
     unread: Mapping[TopicPartition, str] = field(default_factory=dict)
     """Partitions that could not be looked at, and why."""
     now_ms: int = 0
@@ -123,19 +123,19 @@ def facts(evidence: Evidence) -> list[Fact]:
     """What went wrong. Anything uncertain is left out."""
     topics = _topics(evidence)
     found = [Fact(FactKind.OTHER, text) for text in _open_transactions(topics, evidence.now_ms)]
-    for index, affected in enumerate(evidence.noticed):
+    for index, affected in enumerate(evidence.access_log):
         if isinstance(affected, AffectedPartition) and affected.topic in topics:
             if affected.group:
-                again = _of_commit(affected, evidence.noticed[index + 1 :])
-                found += (Fact(FactKind.READ_AGAIN, text) for text in again)
+                rereads = _reread_facts(affected, evidence.access_log[index + 1 :])
+                found += (Fact(FactKind.READ_AGAIN, text) for text in rereads)
             else:
-                found += _of_produce(topics[affected.topic], affected)
-    reads = [start for start in evidence.noticed if isinstance(start, ReadStart)]
+                found += _produce_facts(topics[affected.topic], affected)
+    reads = [start for start in evidence.access_log if isinstance(start, ReadStart)]
     if evidence.knows_reads and reads:
         found += (Fact(FactKind.OTHER, text) for text in _never_read(topics, reads))
     for name, topic in topics.items():
         if not _is_internal(name):
-            found += (Fact(FactKind.RESENT, text) for text in _repeated_at_new_leader(topic))
+            found += (Fact(FactKind.RESENT, text) for text in _duplicates_at_new_leader(topic))
     found = list(dict.fromkeys(found))
     if len(found) > LINES_MAX:
         found[LINES_MAX:] = [Fact(FactKind.OTHER, f"… and {len(found) - LINES_MAX} more")]
@@ -144,7 +144,7 @@ def facts(evidence: Evidence) -> list[Fact]:
             str(partition) for partition, reason in evidence.unread.items() if reason == why
         ]
         found.append(
-            Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} {some(partitions)}, because {why}.")
+            Fact(FactKind.UNCHECKED, f"{NOT_CHECKED} {join_some(partitions)}, because {why}.")
         )
     return found
 
@@ -163,7 +163,7 @@ def contents(evidence: Evidence) -> dict[str, TopicContents]:
             for log in topic.logs.values()
             for one in log
             if one.record.offset
-            < topic.open.get(one.header.producer_id, {}).get(one.partition, inf)
+            < topic.open_transactions.get(one.header.producer_id, {}).get(one.partition, inf)
         ]
         if not _is_internal(name) and name not in unread:
             found[name] = TopicContents(
@@ -183,7 +183,7 @@ def _topics(evidence: Evidence) -> dict[str, "_Topic"]:
     return topics
 
 
-class _Stored(NamedTuple):
+class _StoredRecord(NamedTuple):
     partition: TopicPartition
     record: Record
     header: BatchHeader
@@ -204,15 +204,15 @@ class _Topic:
         self.is_whole = True
         """Whether every record that was ever stored is known, because none was deleted or
         compacted."""
-        self.logs: dict[TopicPartition, list[_Stored]] = {}
-        self.open: dict[int, dict[TopicPartition, int]] = defaultdict(dict)
+        self.logs: dict[TopicPartition, list[_StoredRecord]] = {}
+        self.open_transactions: dict[int, dict[TopicPartition, int]] = defaultdict(dict)
         """For the producers of open transactions, the first offset in each partition."""
-        self.equal: dict[Content, list[_Stored]] = defaultdict(list)
+        self.identical: dict[Content, list[_StoredRecord]] = defaultdict(list)
         """Records with equal keys, values and headers."""
 
     def add(self, partition: TopicPartition, batches: Iterable[Batch]) -> None:
         """Add the log of a partition."""
-        stored: list[_Stored] = []
+        stored: list[_StoredRecord] = []
         aborted: set[int] = set()
         pending: dict[int, list[int]] = defaultdict(list)
         end = 0
@@ -225,14 +225,14 @@ class _Topic:
                 if control_type(records[0].key) == ControlType.ABORT:
                     aborted.update(ended)
                 continue
-            stored += [_Stored(partition, record, header) for record in records]
+            stored += [_StoredRecord(partition, record, header) for record in records]
             if header.is_transactional:
                 pending[header.producer_id] += [record.offset for record in records]
         for producer_id, offsets in pending.items():
-            self.open[producer_id][partition] = offsets[0]
+            self.open_transactions[producer_id][partition] = offsets[0]
         self.logs[partition] = [one for one in stored if one.record.offset not in aborted]
         for one in self.logs[partition]:
-            self.equal[_content(one.record)].append(one)
+            self.identical[_content(one.record)].append(one)
 
 
 def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[str]:
@@ -251,17 +251,17 @@ def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[st
             f"offset {offset} of {partition}"
             for topic in topics
             if not _is_internal(topic)
-            for partition, offset in topics[topic].open.get(producer_id, {}).items()
+            for partition, offset in topics[topic].open_transactions.get(producer_id, {}).items()
         ]
         if starts:
             yield (
                 f"The transaction of {name} (producer {producer_id}) has been open for "
                 f"{max(0, now_ms - since_ms) / 1000:.1f} s. Consumers with read_committed receive "
-                f"nothing from {some(starts)} onward."
+                f"nothing from {join_some(starts)} onward."
             )
 
 
-def _of_commit(
+def _reread_facts(
     affected: AffectedPartition, later: Iterable[AffectedPartition | ReadStart]
 ) -> Iterator[str]:
     """A client reads records again, because their offset was not committed."""
@@ -311,7 +311,9 @@ def _committed(topics: Mapping[str, _Topic]) -> dict[tuple[str, TopicPartition],
     for topic_partition, log in topic.logs.items():
         for _, record, header in log:
             key = record.key or b""
-            if key[:2] not in _OFFSET_KEYS or topic_partition in topic.open.get(
+            if key[
+                :2
+            ] not in _OFFSET_KEY_VERSIONS or topic_partition in topic.open_transactions.get(
                 header.producer_id, {}
             ):
                 continue
@@ -330,7 +332,7 @@ def _string(data: bytes) -> tuple[str, bytes]:
     return data[2:end].decode(errors="replace"), data[end:]
 
 
-def _of_produce(topic: _Topic, affected: AffectedPartition) -> Iterator[Fact]:
+def _produce_facts(topic: _Topic, affected: AffectedPartition) -> Iterator[Fact]:
     """What became of the records in a request that a fault has affected."""
     partition = TopicPartition(affected.topic, affected.partition)
     try:
@@ -338,9 +340,9 @@ def _of_produce(topic: _Topic, affected: AffectedPartition) -> Iterator[Fact]:
     except CorruptBatchError:  # It was refused for that.
         return
     if affected.then in _WITHOUT_RESPONSE:
-        yield from _repeated(topic, partition, affected, sent)
+        yield from _duplicate_facts(topic, partition, affected, sent)
     elif (why := _refusal(affected.then)) is not None:
-        yield from _refused(topic, partition, affected, sent, why)
+        yield from _refusal_facts(topic, partition, affected, sent, why)
 
 
 def _refusal(then: str) -> str | None:
@@ -350,55 +352,57 @@ def _refusal(then: str) -> str | None:
     return None if then in OUTCOMES else f"got {then}"
 
 
-def _repeated(
+def _duplicate_facts(
     topic: _Topic, partition: TopicPartition, affected: AffectedPartition, sent: Sequence[Record]
 ) -> Iterator[Fact]:
     """Records that were stored, but that the client sent again because it did not know."""
     why = _WITHOUT_RESPONSE[affected.then]
-    twice: list[str] = []
+    duplicates: list[str] = []
     sent_anew: list[str] = []
-    for (content, created_ms), number in Counter(
+    for (content, created_ms), sent_count in Counter(
         (_content(record), record.timestamp_ms) for record in sent
     ).items():
-        equal = topic.equal.get(content, [])
-        same = [
+        identical = topic.identical.get(content, [])
+        offsets = [
             one.record.offset
-            for one in equal
+            for one in identical
             if one.partition == partition
             and one.record.timestamp_ms == created_ms
             and one.record.offset >= affected.offset
         ]
-        if len(same) > number:
-            twice.append(f"{_text(content)} at offsets {same[0]} and {same[number]}")
+        if len(offsets) > sent_count:
+            duplicates.append(f"{_text(content)} at offsets {offsets[0]} and {offsets[sent_count]}")
         elif (
             affected.then in _ERRORS
-            and len(same) == number == 1
-            and len(equal) == 2
-            and equal[0].header.producer_id == NO_PRODUCER_ID
+            and len(offsets) == sent_count == 1
+            and len(identical) == 2
+            and identical[0].header.producer_id == NO_PRODUCER_ID
         ):
             # An application, or KafkaJS by itself, has sent a new record, maybe elsewhere.
             other = next(
-                one for one in equal if (one.partition, one.record.offset) != (partition, same[0])
+                one
+                for one in identical
+                if (one.partition, one.record.offset) != (partition, offsets[0])
             )
             later_ms = other.record.timestamp_ms - created_ms
             where = "" if other.partition == partition else f" of {other.partition}"
             if later_ms > 0:
                 sent_anew.append(
-                    f"{_text(content)} at offset {same[0]}, and an identical record is at offset "
-                    f"{other.record.offset}{where}, created {later_ms} ms later"
+                    f"{_text(content)} at offset {offsets[0]}, and an identical record is at "
+                    f"offset {other.record.offset}{where}, created {later_ms} ms later"
                 )
     if sent_anew:
         more = f"; likewise for {len(sent_anew) - 1} more" if len(sent_anew) > 1 else ""
         yield Fact(FactKind.RESENT, f"{partition} has {sent_anew[0]}{more}: {why}.")
-    if twice:
+    if duplicates:
         text = (
-            f"{partition} has duplicate records, {some(twice)}: {why}, and the client sent it "
-            "again."
+            f"{partition} has duplicate records, {join_some(duplicates)}: {why}, and the client "
+            "sent it again."
         )
         yield Fact(FactKind.RESENT, text)
 
 
-def _refused(
+def _refusal_facts(
     topic: _Topic,
     partition: TopicPartition,
     affected: AffectedPartition,
@@ -406,43 +410,43 @@ def _refused(
     why: str,
 ) -> Iterator[Fact]:
     """Records that were not stored when they were first sent."""
-    missing = [record for record in sent if not topic.equal.get(_content(record))]
+    missing = [record for record in sent if not topic.identical.get(_content(record))]
     if missing:
-        names = some([_text(_content(record)) for record in missing])
+        names = join_some([_text(_content(record)) for record in missing])
         if topic.is_whole:
             yield Fact(FactKind.MISSING, f"{affected.topic} is missing {names}: the Produce {why}.")
         return
     first = sent[0]
-    again = [
+    retries = [
         one
-        for one in topic.equal[_content(first)]
+        for one in topic.identical[_content(first)]
         if one.partition == partition
         and one.record.timestamp_ms == first.timestamp_ms
         and one.record.offset >= affected.offset
     ]
-    passed = [
+    overtaking = [
         _text(_content(one.record))
         for one in topic.logs[partition]
-        if again
-        and affected.offset <= one.record.offset < again[0].record.offset
-        and one.header.producer_id == again[0].header.producer_id
+        if retries
+        and affected.offset <= one.record.offset < retries[0].record.offset
+        and one.header.producer_id == retries[0].header.producer_id
         and one.record.key == first.key
         and one.record.timestamp_ms >= first.timestamp_ms
     ]
-    if passed:
+    if overtaking:
         yield Fact(
             FactKind.OTHER,
-            f"{partition} has {_text(_content(first))} at offset {again[0].record.offset}, "
-            f"after later records, {some(passed)}: its first Produce {why}.",
+            f"{partition} has {_text(_content(first))} at offset {retries[0].record.offset}, "
+            f"after later records, {join_some(overtaking)}: its first Produce {why}.",
         )
 
 
-def _repeated_at_new_leader(topic: _Topic) -> Iterator[str]:
+def _duplicates_at_new_leader(topic: _Topic) -> Iterator[str]:
     """Records that a client sent to one leader and again to the next. They have the same timestamp,
     and their producer is not idempotent."""
-    twice: dict[TopicPartition, list[str]] = defaultdict(list)
-    for content, equal in topic.equal.items():
-        for one, other in pairwise(equal):
+    duplicates: dict[TopicPartition, list[str]] = defaultdict(list)
+    for content, identical in topic.identical.items():
+        for one, other in pairwise(identical):
             if (
                 one.partition == other.partition
                 and one.record.timestamp_ms == other.record.timestamp_ms
@@ -450,9 +454,9 @@ def _repeated_at_new_leader(topic: _Topic) -> Iterator[str]:
                 and one.header.leader_epoch < other.header.leader_epoch
             ):
                 offsets = f"{one.record.offset} and {other.record.offset}"
-                twice[one.partition].append(f"{_text(content)} twice, at offsets {offsets}")
-    for partition, texts in twice.items():
-        yield f"{partition} has {some(texts)}: the leader changed between them."
+                duplicates[one.partition].append(f"{_text(content)} twice, at offsets {offsets}")
+    for partition, texts in duplicates.items():
+        yield f"{partition} has {join_some(texts)}: the leader changed between them."
 
 
 def _text(content: Content) -> str:
@@ -472,7 +476,7 @@ def value_text(value: bytes | None) -> str:
     return f'"{text}"' if len(text) <= TEXT_MAX else f'"{text[:TEXT_MAX]}…"'
 
 
-def some(names: Sequence[str]) -> str:
+def join_some(names: Sequence[str]) -> str:
     """Format one or more names as an English list that ends by saying how many more there are."""
     return join_names(names, at_most=NAMED_MAX)
 

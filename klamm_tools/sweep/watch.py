@@ -18,15 +18,15 @@ from klamm_tools.local_cluster import faults, groups, records, status
 from klamm_tools.local_cluster.harness import Harness
 from klamm_tools.local_cluster.host.remote import Remote
 from klamm_tools.local_cluster.processes.application import ApplicationProcess
-from klamm_tools.local_cluster.processes.fault_service import NOTICED_MAX, InjectedFault
+from klamm_tools.local_cluster.processes.fault_service import ACCESS_LOG_MAX, InjectedFault
 from klamm_tools.local_cluster.timeline import timeline
 from klamm_tools.local_cluster.topics import delete_topics
 from klamm_tools.sweep import errors
 from klamm_tools.sweep.evidence import read_logs
 from klamm_tools.sweep.runs import ApplicationRun, Run, topics_of
 from klamm_tools.sweep.search import Attempt
-from klamm_tools.sweep.trials import Aiming
-from klamm_tools.sweep.verdict import NOT_LOOKED_AT, Evidence, Fact, FactKind, contents, facts
+from klamm_tools.sweep.trials import TargetFilter
+from klamm_tools.sweep.verdict import NOT_CHECKED, Evidence, Fact, FactKind, contents, facts
 from klamm_tools.testing import Cluster
 
 REPLICAS_MIN = 3
@@ -46,9 +46,9 @@ OUTPUT_CHARACTERS_MAX = 16_384
 """How much of the end of a program's output is searched for its error."""
 
 
-def notice_reads(kafka: Cluster) -> None:
+def track_reads(kafka: Cluster) -> None:
     """Make the brokers report where clients start reading, which `examine_data` needs."""
-    kafka.remote.run(faults.notice_reads)
+    kafka.remote.run(faults.track_reads)
 
 
 def examine_data(kafka: Cluster) -> list[str]:
@@ -78,7 +78,7 @@ class Watch:
         self._old_topics: set[str] = set()
         self._failures_before = {one: len(one.failures) for one in harness.applications}
         self._injected: InjectedFault | None = None
-        self._aiming: Aiming | None = None
+        self._target_filter: TargetFilter | None = None
 
     @classmethod
     async def begin(
@@ -98,23 +98,23 @@ class Watch:
         service = harness.local.faults
         if not was_empty:
             watch._old_topics = await _topic_names(harness)
-        service.noticed = [one for one in service.noticed if isinstance(one, ReadStart)]
+        service.access_log = [one for one in service.access_log if isinstance(one, ReadStart)]
         await service.start_recording()
         if (trial := attempt.trial) is not None:
-            fault = replace(trial.fault, after=trial.aim.after) if trial.aim else trial.fault
+            fault = replace(trial.fault, after=trial.target.after) if trial.target else trial.fault
             watch._injected = await service.add(fault, outlives_clear=True)
-            if trial.aim is not None:
-                watch._aiming = Aiming(trial.aim)
-                watch._injected.is_meant = watch._aiming.is_meant
+            if trial.target is not None:
+                watch._target_filter = TargetFilter(trial.target)
+                watch._injected.topic_filter = watch._target_filter.accepts
             harness.faults.append(watch._injected)
-        harness.extra_wait_s = round(attempt.limit_s / 2) if attempt.usual else 0.0
+        harness.extra_wait_s = round(attempt.limit_s / 2) if attempt.baseline else 0.0
         return watch
 
     @property
     def matches(self) -> int:
         """How many requests have matched the trial's fault so far."""
-        passed_over = self._aiming.passed_over if self._aiming else 0
-        return passed_over + (self._injected.matches if self._injected else 0)
+        skipped_count = self._target_filter.skipped_count if self._target_filter else 0
+        return skipped_count + (self._injected.matches if self._injected else 0)
 
     @property
     def why_to_stop(self) -> str:
@@ -141,7 +141,7 @@ class Watch:
             run.can_kill = await self._can_lose_a_broker(run)
             return run
         run.hits = self._injected.hits
-        if run.error is not None or run.crashes or not self._attempt.usual:
+        if run.error is not None or run.crashes or not self._attempt.baseline:
             run.timeline = await timeline(harness, self._began_s)
         await self._service.remove(self._injected)
         harness.faults = [fault for fault in harness.faults if fault is not self._injected]
@@ -149,13 +149,13 @@ class Watch:
 
     async def _settle(self, run: Run) -> None:
         """Wait until waiting longer would not change the data."""
-        while await self._may_go_on([*self._service.requests]):
+        while await self._has_active_clients([*self._service.requests]):
             await self._examine(run, [*self._service.requests])
             if self._attempt.is_settled(run):
                 return
             await asyncio.sleep(POLL_S)
 
-    async def _may_go_on(self, requests: Sequence[RecordedRequest]) -> bool:
+    async def _has_active_clients(self, requests: Sequence[RecordedRequest]) -> bool:
         """Whether an application runs, or a consumer is still a member of its group."""
         if any(application.is_running for application in self._harness.applications):
             return True
@@ -253,7 +253,7 @@ async def _evidence(
             topics = await status.topics(harness)
     except (KlammError, TimeoutError) as error:
         why = str(error) or "no controller is responding"
-        return Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} the data, because {why}.")
+        return Fact(FactKind.UNCHECKED, f"{NOT_CHECKED} the data, because {why}.")
     # Read internal topics first, so that a transaction that ends in the meantime is not open in the
     # others.
     internal = [topic for topic in topics if topic.name.startswith("__")]
@@ -264,12 +264,12 @@ async def _evidence(
     try:
         async with asyncio.timeout(max(read_s, VERDICT_S - read_s)):
             await service.catch_up()
-        knows_reads = len(service.noticed) < NOTICED_MAX
+        knows_reads = len(service.access_log) < ACCESS_LOG_MAX
     except TimeoutError:
         knows_reads = False
     return Evidence(
         logs=logs,
-        noticed=tuple(service.noticed),
+        access_log=tuple(service.access_log),
         knows_reads=knows_reads,
         unread=unread,
         now_ms=time.time_ns() // 1_000_000,

@@ -32,7 +32,7 @@ from klamm_tools.local_cluster.host.blocks import Block
 from klamm_tools.local_cluster.host.remote import P, Result, require_asyncio
 from klamm_tools.testing import arguments, unentered, waiting
 from klamm_tools.testing.application import AsyncApplication
-from klamm_tools.testing.cluster import Addresses, Cluster, Headers, Started
+from klamm_tools.testing.cluster import Cluster, ClusterProperties, Headers, RunningCluster
 from klamm_tools.testing.faults import AsyncRequestFault
 
 __tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
@@ -91,7 +91,7 @@ def _entering(
     return update_wrapper(method, operation)
 
 
-class AsyncCluster(Addresses):
+class AsyncCluster(ClusterProperties):
     """`Cluster` for coroutines. Its methods have the same arguments, results and errors."""
 
     def __init__(self, cluster: Cluster | None = None, **options: Any) -> None:
@@ -111,7 +111,7 @@ class AsyncCluster(Addresses):
         await asyncio.to_thread(self.blocking.__exit__, *error)
 
     @property
-    def started(self) -> Started:
+    def started(self) -> RunningCluster:
         return self.blocking.started
 
     async def application(

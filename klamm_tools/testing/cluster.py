@@ -111,7 +111,7 @@ def _entering(
     return update_wrapper(method, operation)
 
 
-class Started(NamedTuple):
+class RunningCluster(NamedTuple):
     """A running cluster, for Klamm's own code."""
 
     harness: Remote[Harness]
@@ -119,11 +119,11 @@ class Started(NamedTuple):
     """The names and addresses of the nodes."""
 
 
-class Addresses:
+class ClusterProperties:
     """The properties that `Cluster` and `AsyncCluster` have in common."""
 
     @property
-    def started(self) -> Started:
+    def started(self) -> RunningCluster:
         """The running cluster, for Klamm's own code. Not part of the documented API."""
         raise NotImplementedError
 
@@ -174,7 +174,7 @@ class Addresses:
         return dict(self.remote.read("nodes"))
 
 
-class Cluster(Addresses):
+class Cluster(ClusterProperties):
     """Runs local nodes, named controller-1, controller-2, …, broker-1, broker-2, …
 
     All methods may raise:
@@ -224,7 +224,7 @@ class Cluster(Addresses):
             "can_cut": True,
         }
         self._directory = None if directory is None else os.fspath(directory)
-        self._started: Started | None = None
+        self._started: RunningCluster | None = None
         self._cleanup = ExitStack()
 
     def start(self) -> Self:
@@ -242,7 +242,7 @@ class Cluster(Addresses):
             harness: Remote[Harness] = block.keep(
                 Block.enter, opened, path, is_temporary=is_temporary, **self._options
             )
-            self._started = Started(harness, harness.run(clusters.start))
+            self._started = RunningCluster(harness, harness.run(clusters.start))
             _running.add(self)
             cleanup.callback(_running.discard, self)
             self._cleanup = cleanup.pop_all()
@@ -278,7 +278,7 @@ class Cluster(Addresses):
         self._cleanup.callback(serving.result, TIMEOUT_S)
         self._cleanup.enter_context(ours)
         self._cleanup.callback(ours.shutdown, socket.SHUT_WR)
-        self._started = Started(Remote(Link(ours), ROOT), harness.local.layout)
+        self._started = RunningCluster(Remote(Link(ours), ROOT), harness.local.layout)
 
     def __enter__(self) -> Self:
         return self.start()
@@ -289,7 +289,7 @@ class Cluster(Addresses):
         self.close()
 
     @property
-    def started(self) -> Started:
+    def started(self) -> RunningCluster:
         if self._started is None:
             raise RuntimeError(
                 "the cluster is not running: use `with Cluster() as kafka`, or start()"
@@ -377,9 +377,9 @@ class Cluster(Addresses):
         produced = producer.send_all(topic, partition, pairs, TIMEOUT_S, **shared)
         if missing := len(values) - produced.acknowledged:
             # The client reports only a timeout, so look for the underlying cause.
-            lack = self.remote.run(topics.lack_of_replicas, topic)
+            cause = self.remote.run(topics.lack_of_replicas, topic)
             error = produced.first_error or f"no response within {TIMEOUT_S:g} s"
-            why = f"{lack} ({error})" if lack else error
+            why = f"{cause} ({error})" if cause else error
             raise RuntimeError(f"{missing} records were not acknowledged: {why}")
 
     @arguments.checked

@@ -30,7 +30,7 @@ class _FaultProperties:
         """The number of requests that the fault has affected, in the whole cluster."""
         return int(self._active.read("hits"))
 
-    def _awaited(self, hits: int) -> str:
+    def _wait_description(self, hits: int) -> str:
         return f"this fault to affect {hits} {'request' if hits == 1 else 'requests'}: {self.fault}"
 
 
@@ -49,7 +49,7 @@ class RequestFault(_FaultProperties):
             TimeoutError: The fault has affected fewer requests.
         """
         has_affected = partial(self._active.run, ActiveFault.has_affected, hits)
-        waiting.until(self._harness, has_affected, self._awaited(hits), timeout)
+        waiting.until(self._harness, has_affected, self._wait_description(hits), timeout)
 
     def release(self) -> None:
         """Release the requests and responses that the fault is holding, and stop holding new
@@ -74,7 +74,9 @@ class AsyncRequestFault(_FaultProperties):
     async def wait(self, hits: int = 1, timeout: float = TIMEOUT_S) -> None:
         arguments.check(RequestFault.wait, hits, timeout)
         has_affected = partial(self._active.run_async, ActiveFault.has_affected, hits)
-        await waiting.until_async(self._harness, has_affected, self._awaited(hits), timeout)
+        await waiting.until_async(
+            self._harness, has_affected, self._wait_description(hits), timeout
+        )
 
     async def release(self) -> None:
         await self._active.run_async(ActiveFault.release)

@@ -45,13 +45,13 @@ class HostEndedError(CommandError):
 class Link:
     """A host's control socket. This process's threads and forks can use it concurrently."""
 
-    def __init__(self, control: _socket.socket, last_words: Callable[[], str] = str) -> None:
+    def __init__(self, control: _socket.socket, last_output: Callable[[], str] = str) -> None:
         """
         Args:
             control: The control socket, which the caller closes.
-            last_words: Returns what the host has printed, for the error raised after it exits."""
+            last_output: Returns what the host has printed, for the error raised after it exits."""
         self._control = control
-        self._last_output = last_words
+        self._last_output = last_output
         self._pid = os.getpid()
         self._released = deque[int]()
 
@@ -78,9 +78,9 @@ class Link:
         ours, theirs = _socket.socketpair()
         with closing(ours), closing(theirs):
             try:
-                self._control.sendmsg([messages.NEW_CALL], [_passing(theirs)])
+                self._control.sendmsg([messages.NEW_CALL], [_ancillary_data(theirs)])
             except OSError:
-                raise self._ended() from None
+                raise self._ended_error() from None
             if sys.platform != "darwin":  # macOS may discard a socket that is closed in transit.
                 theirs.close()
             try:
@@ -113,12 +113,12 @@ class Link:
                 f"finish {call.function.__name__}"
             ) from None
         except ConnectionError:
-            raise self._ended() from None
+            raise self._ended_error() from None
         if response.error is not None:
             raise response.error
         return response.result
 
-    def _ended(self) -> HostEndedError:
+    def _ended_error(self) -> HostEndedError:
         return HostEndedError(
             f"The process that runs the cluster has ended. {self._last_output()}".strip()
         )
@@ -152,7 +152,7 @@ class Remote(Generic[Target]):
         **keywords: P.kwargs,
     ) -> Result:
         """Run a function with the object as its first argument, and return its result."""
-        result: Result = self._block(self._call(function, arguments, keywords))
+        result: Result = self._run_blocking(self._call(function, arguments, keywords))
         return result
 
     def keep(
@@ -164,7 +164,7 @@ class Remote(Generic[Target]):
     ) -> "Remote[Result]":
         """Like `run`, but the result stays in the host."""
         call = self._call(function, arguments, keywords, keeps_result=True)
-        return Remote(self._link, self._block(call))
+        return Remote(self._link, self._run_blocking(call))
 
     async def run_async(
         self,
@@ -199,7 +199,7 @@ class Remote(Generic[Target]):
         released = self._link.take_released()
         return Call(self._number, function, arguments, keywords, keeps_result, released)
 
-    def _block(self, call: Call) -> Any:
+    def _run_blocking(self, call: Call) -> Any:
         with self._link.connect() as connection:
             return self._link.exchange(connection, call)
 
@@ -233,7 +233,7 @@ def require_asyncio() -> None:
         ) from None
 
 
-def _passing(passed: _socket.socket) -> tuple[int, int, bytes]:
+def _ancillary_data(passed: _socket.socket) -> tuple[int, int, bytes]:
     """The ancillary data that passes a socket to another process; see unix(7)."""
     return socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", passed.fileno())
 

@@ -29,7 +29,7 @@ class Server:
         self._objects = {messages.ROOT: root}
         self._numbers = count(messages.ROOT + 1)
         self._calls: set[asyncio.Task[None]] = set()
-        self._is_over = asyncio.Event()
+        self._closed = asyncio.Event()
 
     async def serve(self) -> None:
         """Serve calls until the other end of the control socket is closed, or until this coroutine
@@ -38,7 +38,7 @@ class Server:
         with self._control:
             loop.add_reader(self._control, self._accept)
             try:
-                await self._is_over.wait()
+                await self._closed.wait()
             finally:
                 loop.remove_reader(self._control)
                 for task in self._calls:
@@ -49,7 +49,7 @@ class Server:
     def _accept(self) -> None:
         data, files, _, _ = socket.recv_fds(self._control, len(messages.NEW_CALL), 1)
         if not data:
-            self._is_over.set()
+            self._closed.set()
         for file in files:
             task = asyncio.create_task(self._serve_call(socket.socket(fileno=file)), name="call")
             self._calls.add(task)

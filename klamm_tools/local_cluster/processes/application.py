@@ -80,25 +80,25 @@ class ApplicationProcess:
         self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115 - `close` closes it.
         self._last_output = ""
         self._process: asyncio.subprocess.Process | None = None
-        self._supervising: asyncio.Task[None] | None = None
-        self._starting = asyncio.Lock()
-        self._is_wanted = False
-        self._signalled: signal.Signals | None = None
+        self._supervisor_task: asyncio.Task[None] | None = None
+        self._start_lock = asyncio.Lock()
+        self._should_run = False
+        self._last_signal: signal.Signals | None = None
 
     @property
     def is_running(self) -> bool:
         """Whether a process runs, or is about to be started again."""
-        return self._supervising is not None and not self._supervising.done()
+        return self._supervisor_task is not None and not self._supervisor_task.done()
 
     @property
     def output(self) -> str:
         """The end of the standard output and standard error of all its processes."""
         return self._output_since(0)
 
-    def _output_since(self, since: int) -> str:
+    def _output_since(self, output_start: int) -> str:
         if self._output.closed:
             return self._last_output
-        start = max(since, self._output_bytes() - OUTPUT_BYTES_MAX)
+        start = max(output_start, self._output_bytes() - OUTPUT_BYTES_MAX)
         return os.pread(self._output.fileno(), OUTPUT_BYTES_MAX, start).decode(errors="replace")
 
     def _output_bytes(self) -> int:
@@ -115,15 +115,15 @@ class ApplicationProcess:
         await asyncio.shield(self._start())
 
     async def _start(self) -> None:
-        async with self._starting:
+        async with self._start_lock:
             if self._output.closed:
                 raise StartError(f"The application {self.name} is closed.")
             if not self.is_running:
-                self._is_wanted = True
+                self._should_run = True
                 self.is_gone = False
-                since = self._output_bytes()
-                supervising = self._supervise(await self._execute(), since)
-                self._supervising = asyncio.create_task(supervising, name="application")
+                output_start = self._output_bytes()
+                supervising = self._supervise(await self._execute(), output_start)
+                self._supervisor_task = asyncio.create_task(supervising, name="application")
 
     async def _execute(self) -> asyncio.subprocess.Process:
         try:
@@ -139,21 +139,21 @@ class ApplicationProcess:
         except OSError as error:
             why = f"{error.strerror}: {error.filename}" if error.filename else error.strerror
             raise StartError(f"The application {self.name} failed to start. {why}.") from None
-        self._signalled = None
+        self._last_signal = None
         self._note("started")
-        if not self._is_wanted:  # It was ended meanwhile.
+        if not self._should_run:  # It was ended meanwhile.
             self._signal(signal.SIGKILL)
         self._guard = await asyncio.create_subprocess_exec(
             *_GUARD, str(self._process.pid), stdin=asyncio.subprocess.PIPE, start_new_session=True
         )
         return self._process
 
-    async def _supervise(self, process: asyncio.subprocess.Process, since: int) -> None:
+    async def _supervise(self, process: asyncio.subprocess.Process, output_start: int) -> None:
         while True:
             status = await process.wait()
-            while self._signalled is signal.SIGTERM and _has_processes(process.pid):  # noqa: ASYNC110
+            while self._last_signal is signal.SIGTERM and _has_processes(process.pid):  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)  # Only a parent can wait for a process.
-            is_signalled = self._signalled is not None
+            is_signalled = self._last_signal is not None
             self._signal(signal.SIGKILL)  # Its children.
             self._process = None
             with suppress(ProcessLookupError):
@@ -161,14 +161,16 @@ class ApplicationProcess:
             await self._guard.wait()
             if not is_signalled:
                 self._note(f"exited on its own with status {status}")
-                self.failures += [Failure(status, self._output_since(since))] if status else []
+                self.failures += (
+                    [Failure(status, self._output_since(output_start))] if status else []
+                )
             with suppress(TimeoutError):  # The sessions then end by their own timeouts.
                 await self._end_sessions()
-            may_repeat = status != 0 and len(self.failures) <= RESTARTS_MAX
-            if not self._is_wanted or not (is_signalled or may_repeat):
-                self.is_gone = self._is_wanted
+            may_restart = status != 0 and len(self.failures) <= RESTARTS_MAX
+            if not self._should_run or not (is_signalled or may_restart):
+                self.is_gone = self._should_run
                 return
-            since = self._output_bytes()
+            output_start = self._output_bytes()
             try:
                 process = await self._execute()
             except StartError as error:
@@ -194,11 +196,11 @@ class ApplicationProcess:
 
     async def end(self, number: signal.Signals) -> None:
         """Like `interrupt`, but wait until the process has ended, and do not start it again."""
-        async with self._starting:
-            self._is_wanted = False
+        async with self._start_lock:
+            self._should_run = False
             self.interrupt(number)
-        if self._supervising is not None:
-            await asyncio.shield(self._supervising)
+        if self._supervisor_task is not None:
+            await asyncio.shield(self._supervisor_task)
 
     async def close(self) -> None:
         """Kill the process. It cannot be started again. Its output can still be read."""
@@ -208,7 +210,7 @@ class ApplicationProcess:
 
     def _signal(self, number: signal.Signals) -> None:
         if self._process is not None:
-            self._signalled = number
+            self._last_signal = number
             with suppress(ProcessLookupError, PermissionError):  # macOS: only zombies are left.
                 os.killpg(self._process.pid, number)
 

@@ -24,9 +24,9 @@ class Certificate(NamedTuple):
 class Authority:
     """A certificate authority. It writes nothing to the disk: see `pem`."""
 
-    def __init__(self, key: "ec.EllipticCurvePrivateKey", own: "x509.Certificate") -> None:
+    def __init__(self, key: "ec.EllipticCurvePrivateKey", certificate: "x509.Certificate") -> None:
         self._key = key
-        self._own = own
+        self._certificate = certificate
 
     @classmethod
     def new(cls, name: str) -> Self:
@@ -55,7 +55,7 @@ class Authority:
     def pem(self) -> Certificate:
         """The authority's certificate and key. Keep the key secret: with it, anybody can issue
         certificates."""
-        return _pem(self._key, self._own)
+        return _pem(self._key, self._certificate)
 
     def issue(self, subject: str, hosts: Iterable[str] = (), days: int = 365) -> Certificate:
         """Issue a certificate with a new key.
@@ -68,7 +68,7 @@ class Authority:
         from cryptography.hazmat.primitives.asymmetric import ec
 
         key = ec.generate_private_key(ec.SECP256R1())
-        signed = _sign(subject, key.public_key(), self._own, self._key, days, tuple(hosts))
+        signed = _sign(subject, key.public_key(), self._certificate, self._key, days, tuple(hosts))
         return _pem(key, signed)
 
 
@@ -88,8 +88,8 @@ def _sign(
     name = x509.Name.from_rfc4514_string(subject)
     now = datetime.datetime.now(datetime.UTC)
     constraints = x509.BasicConstraints(ca=is_authority, path_length=None)
-    of_issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key())
-    made = (
+    issuer_key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key())
+    builder = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name if issuer is None else issuer.subject)
@@ -99,7 +99,7 @@ def _sign(
         .not_valid_after(now + datetime.timedelta(days=days))
         .add_extension(constraints, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
-        .add_extension(of_issuer, critical=False)
+        .add_extension(issuer_key_id, critical=False)
     )
     if is_authority:  # Without it, clients with Python 3.13 and later refuse the authority.
         usage = x509.KeyUsage(
@@ -113,11 +113,11 @@ def _sign(
             encipher_only=False,
             decipher_only=False,
         )
-        made = made.add_extension(usage, critical=True)
+        builder = builder.add_extension(usage, critical=True)
     if hosts:
         names = x509.SubjectAlternativeName([_general_name(host) for host in hosts])
-        made = made.add_extension(names, critical=False)
-    return made.sign(issuer_key, hashes.SHA256())
+        builder = builder.add_extension(names, critical=False)
+    return builder.sign(issuer_key, hashes.SHA256())
 
 
 def _general_name(host: str) -> "x509.GeneralName":

@@ -47,8 +47,8 @@ from klamm_tools.local_cluster.processes.network import Network
 from klamm_tools.local_cluster.processes.node_process import (
     NodeCommand,
     NodeProcess,
-    Obstacle,
     OnProgress,
+    WhyBlocked,
     python_module,
 )
 from klamm_tools.local_cluster.processes.state import (
@@ -94,16 +94,16 @@ class LocalCluster:
         layout: ClusterLayout,
         lock: int,
         port_locks: ports.PortLocks,
-        held: ExitStack,
+        cleanup: ExitStack,
         command: NodeCommand = python_module,
         *,
         topics: str = "",
         can_cut: bool = False,
     ) -> None:
-        """See `open`. `close` closes `held`, which releases the locks."""
+        """See `open`. `close` closes `cleanup`, which releases the locks."""
         self.layout = layout
         self._lock = lock
-        self._held = held
+        self._cleanup = cleanup
         self._lock_inode = os.fstat(self._lock).st_ino
         self._port_locks = port_locks
         self._command = command
@@ -115,7 +115,7 @@ class LocalCluster:
             layout.faults_socket, lambda name: self.node(name).paused, self.kill
         )
         self.network = Network(self.faults, self._add_events)
-        self._nodes = {node.name: self._process(node) for node in layout.nodes}
+        self._nodes = {node.name: self._new_process(node) for node in layout.nodes}
         self._states: dict[str, str] = {}
         self._killed_ms: dict[str, int] = {}
         """The kill time of each node whose exit we have not seen yet. Other nodes may notice it
@@ -156,20 +156,20 @@ class LocalCluster:
             StartError: The directory, a port, a number or a key cannot be used.
         """
         directory = directory.absolute()
-        with ExitStack() as held:
+        with ExitStack() as cleanup:
             lock = _lock_directory(directory)
-            held.callback(os.close, lock)
+            cleanup.callback(os.close, lock)
             if command is python_module:
                 fork_server.prepare()
             locks = ports.PortLocks()
-            held.callback(locks.close)
+            cleanup.callback(locks.close)
             is_new = not (directory / LAYOUT_NAME).exists()
-            layout = _layout(
+            layout = _load_or_create_layout(
                 directory, controllers, brokers, base_port, overrides or {}, locks, secure=secure
             )
             layout = replace(
                 layout,
-                faults_socket=held.enter_context(socket_path(directory, "faults.sock")),
+                faults_socket=cleanup.enter_context(socket_path(directory, "faults.sock")),
                 advertised_host=advertised_host,
             )
             _check_overrides(layout)
@@ -177,8 +177,10 @@ class LocalCluster:
             if is_new:
                 _format(layout)
             _write_layout(layout, {})
-            _sign(layout, layout.nodes)
-            return cls(layout, lock, locks, held.pop_all(), command, topics=topics, can_cut=can_cut)
+            _issue_certificates(layout, layout.nodes)
+            return cls(
+                layout, lock, locks, cleanup.pop_all(), command, topics=topics, can_cut=can_cut
+            )
 
     @property
     def nodes(self) -> Mapping[str, NodeProcess]:
@@ -191,9 +193,9 @@ class LocalCluster:
         return self.layout.bootstrap_servers
 
     @property
-    def port_passed_over(self) -> int | None:
+    def busy_default_port(self) -> int | None:
         """The default port that was in use, if that made the cluster choose other ports."""
-        return self._port_locks.passed_over
+        return self._port_locks.busy_default_port
 
     @property
     def controller_addresses(self) -> Sequence[str]:
@@ -233,7 +235,7 @@ class LocalCluster:
         await self.faults.start()
         if self._can_cut:
             await self.network.start()
-            await self._name_controllers()
+            await self._set_controller_names()
         variables = {
             variable_of_key(initial_topics.KEY): self.initial_topics,
             variable_of_key(initial_topics.MIN_BROKERS_KEY): str(max(1, len(self.layout.brokers))),
@@ -254,16 +256,18 @@ class LocalCluster:
             await self.stop()
             raise _first_start_error(errors) from None
 
-    async def _name_controllers(self) -> None:
+    async def _set_controller_names(self) -> None:
         controllers = self.layout.controllers
-        await self.network.name({controller.address: controller.name for controller in controllers})
+        await self.network.set_names(
+            {controller.address: controller.name for controller in controllers}
+        )
 
     async def start_node(
         self,
         name: str,
         timeout_s: float = NODE_START_TIMEOUT_S,
         on_progress: OnProgress = lambda _: None,
-        obstacle: Obstacle = str,
+        why_blocked: WhyBlocked = str,
     ) -> None:
         """Start a node, and wait until it is ready; see `NodeProcess.wait_ready`.
 
@@ -274,7 +278,7 @@ class LocalCluster:
         await self.faults.start()
         # A start that is cancelled halfway could leave a process that the cluster does not know.
         await asyncio.shield(node.start())
-        await node.wait_ready(timeout_s, on_progress, obstacle)
+        await node.wait_ready(timeout_s, on_progress, why_blocked)
 
     async def add_controller(self, node_id: int, timeout_s: float = NODE_START_TIMEOUT_S) -> None:
         """Add and start a controller. It follows the quorum without a vote.
@@ -284,24 +288,24 @@ class LocalCluster:
         """
         _check_counts(len(self.layout.controllers) + 1, len(self.layout.brokers))
         former = self.layout
-        near = max(node.port for node in former.nodes) + 1
+        next_port = max(node.port for node in former.nodes) + 1
         try:
-            port, http_port = ports.choose_ports(near, 1, self._port_locks)
+            port, http_port = ports.choose_ports(next_port, 1, self._port_locks)
         except StartError:
             port, http_port = ports.choose_ports(0, 1, self._port_locks)
         self.layout = former.with_controller(node_id, port, http_port)
         new = next(
             controller for controller in self.layout.controllers if controller.node_id == node_id
         )
-        where = self.layout.properties_file(new).parent
-        if new.name in self._nodes or where.exists():
+        node_dir = self.layout.properties_file(new).parent
+        if new.name in self._nodes or node_dir.exists():
             self.layout = former
-            raise StartError(f"{where} already exists: a new controller needs an unused id.")
-        self._nodes[new.name] = self._process(new)
+            raise StartError(f"{node_dir} already exists: a new controller needs an unused id.")
+        self._nodes[new.name] = self._new_process(new)
         try:
-            _write_layout(self.layout, *self._processes())
-            _sign(self.layout, (new,))
-            await self._name_controllers()
+            _write_layout(self.layout, *self._update_states())
+            _issue_certificates(self.layout, (new,))
+            await self._set_controller_names()
             await self.start_node(new.name, timeout_s)
         except BaseException:
             await self.remove_controller(new.name)
@@ -320,7 +324,7 @@ class LocalCluster:
         self.layout = self.layout.without_controller(name)
         self._port_locks.release(node.layout.port, node.layout.http_port)
         del self._nodes[name]
-        _write_layout(self.layout, *self._processes())
+        _write_layout(self.layout, *self._update_states())
 
     async def kill(self, name: str) -> None:
         """Send SIGKILL, and wait until the process has ended."""
@@ -371,7 +375,7 @@ class LocalCluster:
         await self.stop()
         await self.faults.close()
         await self.network.close()
-        self._held.close()
+        self._cleanup.close()
 
     @contextmanager
     def kept_locked(self) -> Iterator[None]:
@@ -393,12 +397,12 @@ class LocalCluster:
     ) -> None:
         await self.close()
 
-    def _process(self, node: NodeLayout) -> NodeProcess:
+    def _new_process(self, node: NodeLayout) -> NodeProcess:
         return NodeProcess(
             node, self.layout, self._command, self._write_file, self.network.variables
         )
 
-    def _processes(
+    def _update_states(
         self,
     ) -> tuple[dict[str, int | None], list[str], Iterable[NodeEvent]]:
         """The pids of all nodes, the names of the paused ones, and the nodes' events."""
@@ -424,7 +428,7 @@ class LocalCluster:
         if not self.is_deleted:
             cluster_file.write(
                 self.layout,
-                *self._processes(),
+                *self._update_states(),
                 can_cut=self._can_cut,
                 cuts=map(str, self.network.cuts),
                 cut_links=self.network.cut_links,
@@ -494,7 +498,7 @@ def _lock_directory(directory: Path) -> int:
     return lock
 
 
-def _layout(
+def _load_or_create_layout(
     directory: Path,
     controllers: int | None,
     brokers: int | None,
@@ -510,7 +514,7 @@ def _layout(
         _check_same(layout, controllers, brokers, base_port, secure=secure)
         _check_nothing_runs(layout)
         former = [node.port for node in layout.nodes] + [node.http_port for node in layout.nodes]
-        ports.check_ports(tuple(former), locks)
+        ports.lock_ports(tuple(former), locks)
         return layout
     _check_unused(directory)
     counts = (3 if controllers is None else controllers, 3 if brokers is None else brokers)
@@ -547,13 +551,13 @@ def _check_same(
             f"{layout.directory} holds a cluster that was created without --secure; choose another "
             "directory with --dir."
         )
-    for kind, requested, have in (
+    for kind, requested, actual in (
         ("controllers", controllers, len(layout.controllers)),
         ("brokers", brokers, len(layout.brokers)),
     ):
-        if requested is not None and requested != have:
+        if requested is not None and requested != actual:
             raise StartError(
-                f"{layout.directory} holds a cluster with {have} {kind}, not {requested}; choose "
+                f"{layout.directory} holds a cluster with {actual} {kind}, not {requested}; choose "
                 "another directory with --dir, or omit the number."
             )
     first = min(node.port for node in layout.nodes)
@@ -581,8 +585,8 @@ def _check_nothing_runs(layout: ClusterLayout) -> None:
 
 
 def _check_unused(directory: Path) -> None:
-    of_nodes = (*directory.glob("controller-*"), *directory.glob("broker-*"))
-    for path in (directory / cluster_file.NAME, *of_nodes):
+    node_dirs = (*directory.glob("controller-*"), *directory.glob("broker-*"))
+    for path in (directory / cluster_file.NAME, *node_dirs):
         if path.exists():
             raise StartError(
                 f"{directory} contains {path.name} but no {LAYOUT_NAME}, so it was not created by "
@@ -627,7 +631,7 @@ def _format(layout: ClusterLayout) -> None:
         DataDirectory.open(path, config.cluster_id, config.node_id).close()
 
 
-def _sign(layout: ClusterLayout, nodes: Sequence[NodeLayout]) -> None:
+def _issue_certificates(layout: ClusterLayout, nodes: Sequence[NodeLayout]) -> None:
     """Create the nodes' certificates, if the cluster uses TLS."""
     if layout.secure:
         names = tuple(node.name for node in nodes)

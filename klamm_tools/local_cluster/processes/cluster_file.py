@@ -23,7 +23,7 @@ NAME = "cluster.json"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RunningNode:
+class NodeEntry:
     """A node in the file."""
 
     name: str
@@ -47,8 +47,8 @@ class ClusterFile:
     cluster_id: str
     events: tuple[NodeEvent, ...]
     """The latest events, oldest first."""
-    controllers: tuple[RunningNode, ...]
-    brokers: tuple[RunningNode, ...]
+    controllers: tuple[NodeEntry, ...]
+    brokers: tuple[NodeEntry, ...]
     can_cut: bool
     """Whether the cluster has a simulated network, in which nodes can be cut off."""
     cuts: tuple[str, ...]
@@ -57,14 +57,14 @@ class ClusterFile:
     """The links that the cuts interrupt, as pairs of a node's name and a controller's."""
 
     @property
-    def nodes(self) -> tuple[RunningNode, ...]:
+    def nodes(self) -> tuple[NodeEntry, ...]:
         return (*self.controllers, *self.brokers)
 
     @property
     def bootstrap_servers(self) -> str:
         return ",".join(broker.address for broker in self.brokers)
 
-    def node(self, name: str) -> RunningNode:
+    def node(self, name: str) -> NodeEntry:
         """Find a node by its name, or by its kind and node.id, such as `controller-101`.
 
         Raises:
@@ -129,20 +129,20 @@ def read(directory: Path) -> ClusterFile:
             cut_links=frozenset(map(frozenset, data.get("cut_links", ()))),
             events=tuple(map(_node_event, data.get("node_events", ()))),
             controllers=tuple(
-                RunningNode(
+                NodeEntry(
                     name=controller_name(controller["id"]),
                     node_id=controller["id"],
-                    pid=_living(controller["pid"]),
+                    pid=_pid_if_alive(controller["pid"]),
                     paused=controller.get("paused", False),
                     address=controller["grpc"],
                 )
                 for controller in data["controllers"]
             ),
             brokers=tuple(
-                RunningNode(
+                NodeEntry(
                     name=f"broker-{broker['id']}",
                     node_id=broker["id"],
-                    pid=_living(broker["pid"]),
+                    pid=_pid_if_alive(broker["pid"]),
                     paused=broker.get("paused", False),
                     address=broker["kafka"],
                     rack=broker["rack"],
@@ -221,9 +221,9 @@ def node_events(directory: Path | None) -> tuple[NodeEvent, ...]:
 
 def replace_file(path: Path, text: str) -> None:
     """Write a file atomically: readers get either the old or the new text."""
-    beside = path.with_name(f".{path.name}.{os.getpid()}")
-    beside.write_text(text)
-    beside.replace(path)
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+    temporary.write_text(text)
+    temporary.replace(path)
 
 
 def _node_event(data: Mapping[str, Any]) -> NodeEvent:
@@ -236,7 +236,7 @@ def _node_event(data: Mapping[str, Any]) -> NodeEvent:
     )
 
 
-def _living(pid: int | None) -> int | None:
+def _pid_if_alive(pid: int | None) -> int | None:
     try:
         if pid is not None:
             os.kill(pid, 0)

@@ -107,15 +107,15 @@ def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> No
     Raises:
         StartError: A file cannot be written.
     """
-    where = directory / _DIRECTORY
+    security_dir = directory / _DIRECTORY
     try:
-        where.mkdir(mode=0o700, exist_ok=True)
-        authority = _authority(where)
-        _write_store(where / "admin.pem", authority.issue(ADMIN))
+        security_dir.mkdir(mode=0o700, exist_ok=True)
+        authority = _authority(security_dir)
+        _write_store(security_dir / "admin.pem", authority.issue(ADMIN))
         for node in nodes:
-            _write_store(where / f"{node}.pem", authority.issue(NODE, HOSTS))
-        admin = str(where / "admin.pem")
-        of_kafka = {
+            _write_store(security_dir / f"{node}.pem", authority.issue(NODE, HOSTS))
+        admin = str(security_dir / "admin.pem")
+        java_settings = {
             "bootstrap.servers": bootstrap_servers,
             "security.protocol": "SSL",
             "ssl.truststore.type": "PEM",
@@ -123,7 +123,7 @@ def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> No
             "ssl.keystore.type": "PEM",
             "ssl.keystore.location": admin,
         }
-        _write_properties(directory / CLIENT_NAME, of_kafka)
+        _write_properties(directory / CLIENT_NAME, java_settings)
         _write_properties(
             directory / LIBRDKAFKA_NAME, client_settings(directory, bootstrap_servers)
         )
@@ -131,21 +131,23 @@ def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> No
         raise StartError(f"Cannot write {error.filename}: {error.strerror}.") from error
     except ValueError as error:
         raise StartError(
-            f"{where} is damaged: {error}. If you delete it, the cluster will create a new "
+            f"{security_dir} is damaged: {error}. If you delete it, the cluster will create a new "
             "certificate authority, which all clients must then trust."
         ) from error
 
 
-def _authority(where: Path) -> Authority:
+def _authority(security_dir: Path) -> Authority:
     """The authority from an earlier start, or a new one."""
-    key = where / "authority.key"
-    certificate = where / "authority.pem"
+    key = security_dir / "authority.key"
+    certificate = security_dir / "authority.pem"
     if key.exists():
         return Authority.load(Certificate(key.read_bytes(), certificate.read_bytes()))
-    made = Authority.new("klamm up")
-    _write_secret(certificate, made.pem.certificate)
-    _write_secret(key, made.pem.key)  # Written last: the authority is complete if its key exists.
-    return made
+    authority = Authority.new("klamm up")
+    _write_secret(certificate, authority.pem.certificate)
+    _write_secret(
+        key, authority.pem.key
+    )  # Written last: the authority is complete if its key exists.
+    return authority
 
 
 def _write_store(path: Path, issued: Certificate) -> None:
@@ -160,9 +162,9 @@ def _write_properties(path: Path, keys: Mapping[str, str]) -> None:
 
 def _write_secret(path: Path, data: bytes) -> None:
     """Write a file atomically, so that it is never readable by anyone but its owner."""
-    beside = path.with_name(f".{path.name}.{os.getpid()}")
-    beside.unlink(missing_ok=True)
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+    temporary.unlink(missing_ok=True)
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(data)
-    beside.replace(path)
+    temporary.replace(path)

@@ -35,8 +35,8 @@ FIRST_HITS_MAX = 10
 RECORDED_MAX = 100_000
 """The limit for recorded requests. Later requests are not recorded."""
 
-NOTICED_MAX = 10_000
-"""The limit for entries in `FaultService.noticed`. Later entries are dropped."""
+ACCESS_LOG_MAX = 10_000
+"""The limit for entries in `FaultService.access_log`. Later entries are dropped."""
 
 APPLY_TIMEOUT_S = 20.0
 """The timeout for brokers to confirm a command."""
@@ -55,20 +55,20 @@ class InjectedFault:
     """The number of requests that the fault has affected."""
     first_hits: list[tuple[float, str]] = field(default_factory=list)
     """The Unix time in seconds and the broker's name for each of the first hits."""
-    is_meant: Callable[[Sequence[str]], bool] = lambda _: True
+    topic_filter: Callable[[Sequence[str]], bool] = lambda _: True
     """Called with the topics that a matching request writes to. If it returns False, the request is
     neither counted nor affected."""
-    waiting: list[Callable[[], None]] | None = field(default_factory=list)
+    release_callbacks: list[Callable[[], None]] | None = field(default_factory=list)
     """One callback for each held request, which releases it. None after `release`."""
 
     def count(self, broker: str) -> bool:
         """Count a request that matches. Returns whether the fault affects the request."""
-        happens = self.fault.fires(self.matches)
+        fires = self.fault.fires(self.matches)
         self.matches += 1
-        self.hits += happens
-        if happens and len(self.first_hits) < FIRST_HITS_MAX:
+        self.hits += fires
+        if fires and len(self.first_hits) < FIRST_HITS_MAX:
             self.first_hits.append((time.time(), broker))
-        return happens
+        return fires
 
 
 class _Broker:
@@ -79,7 +79,7 @@ class _Broker:
         self._writer = writer
         self.pending: dict[int, messages.Command] = {}
         """The commands that the broker has not confirmed yet, by their numbers."""
-        self.seen: Sequence[recorded.SharedRecords] = ()
+        self.share_records: Sequence[recorded.SharedRecords] = ()
         """The broker's response to the latest `Look`."""
 
     def send(self, message: messages.ToBroker) -> None:
@@ -110,25 +110,25 @@ class FaultService:
         self.interrupt_applications: Callable[[signal.Signals], None] = lambda _: None
         """Sends a signal to all applications, which are then started again."""
         self._tasks: set[asyncio.Task[None]] = set()
-        self._rebalanced: dict[int, int] = {}
+        self._rebalanced_members: dict[int, int] = {}
         """For each unfinished `Rebalance` by its number: how many members it has affected."""
         self._server: asyncio.Server | None = None
         self._socket_inode = 0
         self._brokers: set[_Broker] = set()
         self._faults: dict[int, InjectedFault] = {}
-        self._cut: dict[str, set[str]] = {}
+        self._cut_callers: dict[str, set[str]] = {}
         """For each broker's name, the callers that get no responses from it."""
         self._is_recording = False
         self.requests: list[recorded.RecordedRequest] = []
         """What the brokers have reported since `start_recording`."""
-        self._notices_reads = self._watches_sessions = False
-        self.noticed: list[recorded.AffectedPartition | recorded.ReadStart] = []
+        self._tracks_reads = self._watches_sessions = False
+        self.access_log: list[recorded.AffectedPartition | recorded.ReadStart] = []
         """The writes that faults affected, and the offsets at which clients started reading, in
         order of arrival."""
         self._fault_numbers = count(1)
-        self._commands = count(1)
-        self._stored = self._clients = AddedTime()
-        self._advancing = asyncio.Lock()
+        self._command_numbers = count(1)
+        self._added_for_data = self._added_for_clients = AddedTime()
+        self._advance_lock = asyncio.Lock()
         self._confirmed = asyncio.Event()
         """Set after each confirmation, and when a broker disconnects."""
 
@@ -174,23 +174,23 @@ class FaultService:
         await self._apply()
         return injected
 
-    async def remove(self, *gone: InjectedFault) -> None:
+    async def remove(self, *removed: InjectedFault) -> None:
         """End these faults, and release the requests that they hold.
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
         """
-        for injected in gone:
+        for injected in removed:
             await self.release(injected)
-        self._faults = {key: fault for key, fault in self._faults.items() if fault not in gone}
+        self._faults = {key: fault for key, fault in self._faults.items() if fault not in removed}
         await self._apply()
 
     async def release(self, injected: InjectedFault) -> None:
         """Release the requests that a fault holds. The fault holds no requests after that."""
-        waiting = injected.waiting
-        injected.waiting = None
-        for go_on in waiting or ():
-            go_on()
+        release_callbacks = injected.release_callbacks
+        injected.release_callbacks = None
+        for proceed in release_callbacks or ():
+            proceed()
 
     async def cut(self, broker: str, caller: str) -> None:
         """Stop a broker's responses to `caller`: the name of a broker, or "clients".
@@ -198,16 +198,16 @@ class FaultService:
         Raises:
             TimeoutError: A broker does not confirm the change in time.
         """
-        self._cut.setdefault(broker, set()).add(caller)
+        self._cut_callers.setdefault(broker, set()).add(caller)
         await self._apply()
 
-    async def join(self, broker: str, caller: str) -> None:
+    async def reconnect(self, broker: str, caller: str) -> None:
         """End a `cut`: the broker responds to `caller` again.
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
         """
-        self._cut.get(broker, set()).discard(caller)
+        self._cut_callers.get(broker, set()).discard(caller)
         await self._apply()
 
     async def clear(self, kept: Collection[object] = ()) -> None:
@@ -222,9 +222,9 @@ class FaultService:
             for injected in self._faults.values()
             if not injected.outlives_clear and injected not in kept
         ]
-        if ended or any(self._cut.values()):
+        if ended or any(self._cut_callers.values()):
             if not kept:
-                self._cut.clear()
+                self._cut_callers.clear()
             await self.remove(*ended)
 
     async def start_recording(self) -> None:
@@ -248,13 +248,13 @@ class FaultService:
         await self._apply()  # What a broker has recorded arrives before its confirmation.
         return self.requests
 
-    async def notice_reads(self) -> None:
-        """Make the brokers report the offsets at which clients start reading (see `noticed`).
+    async def track_reads(self) -> None:
+        """Make the brokers report the offsets at which clients start reading (see `access_log`).
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
         """
-        self._notices_reads = True
+        self._tracks_reads = True
         await self._apply()
 
     async def watch_sessions(self, is_wanted: bool = True) -> None:
@@ -274,15 +274,17 @@ class FaultService:
         Raises:
             TimeoutError: A broker does not confirm the command in time.
         """
-        await self._confirm(self._send(lambda number, _: messages.EndSessions(number)), "respond")
+        await self._wait_for_confirmations(
+            self._send(lambda number, _: messages.EndSessions(number)), "respond"
+        )
 
     async def rebalance(
         self,
         group: str,
         *,
         expels: bool,
-        fetched: tuple[str, ...] = (),
-        written: tuple[str, ...] = (),
+        fetched_topics: tuple[str, ...] = (),
+        written_topics: tuple[str, ...] = (),
     ) -> int:
         """Take all partitions away from the members of groups; `messages.Rebalance` describes the
         arguments. Returns the number of these members.
@@ -290,16 +292,18 @@ class FaultService:
         Raises:
             TimeoutError: A broker does not confirm the command in time.
         """
-        number = self._send(lambda n, _: messages.Rebalance(n, group, expels, fetched, written))
-        self._rebalanced[number] = 0
+        number = self._send(
+            lambda n, _: messages.Rebalance(n, group, expels, fetched_topics, written_topics)
+        )
+        self._rebalanced_members[number] = 0
         try:
-            await self._confirm(number, "rebalance its groups")
-            return self._rebalanced[number]
+            await self._wait_for_confirmations(number, "rebalance its groups")
+            return self._rebalanced_members[number]
         finally:
-            del self._rebalanced[number]
+            del self._rebalanced_members[number]
 
     async def catch_up(self) -> None:
-        """Wait until `noticed` has all reports that brokers have sent so far.
+        """Wait until `access_log` has all reports that brokers have sent so far.
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
@@ -317,16 +321,16 @@ class FaultService:
     def _send(self, command: Callable[[int, str], messages.Command]) -> int:
         """Send a command to all brokers, and return its number. `command` builds it from that
         number and a broker's name."""
-        number = next(self._commands)
+        number = next(self._command_numbers)
         for broker in self._brokers:
             broker.send(command(number, broker.name))
         return number
 
     async def _apply(self) -> None:
         """Send the current faults to all brokers, and wait until they are in force."""
-        await self._confirm(self._send(self._state), "apply the faults")
+        await self._wait_for_confirmations(self._send(self._state), "apply the faults")
 
-    async def _confirm(self, number: int, what: str) -> None:
+    async def _wait_for_confirmations(self, number: int, what: str) -> None:
         """Wait until all running brokers have confirmed the command with this number. `what`
         describes the command in the TimeoutError."""
 
@@ -355,23 +359,23 @@ class FaultService:
         """
         if not self._running():
             raise CommandError("No broker is running, so there is no clock to advance.")
-        async with self._advancing:
+        async with self._advance_lock:
             if clients:  # First, because expiry stores records, which have to age as well.
-                self._clients = self._clients.plus(_now_ms(), by_ms)
-                await self._do_what_is_due(0)
-            self._stored = self._stored.plus(_now_ms(), by_ms)
-            await self._do_what_is_due(by_ms)
+                self._added_for_clients = self._added_for_clients.plus(_now_ms(), by_ms)
+                await self._run_due_tasks(0)
+            self._added_for_data = self._added_for_data.plus(_now_ms(), by_ms)
+            await self._run_due_tasks(by_ms)
 
-    async def look(self, group: str) -> list[recorded.SharedRecords]:
+    async def in_flight_records(self, group: str) -> list[recorded.SharedRecords]:
         """The records that were delivered to a share group, and are not finished.
 
         Raises:
             TimeoutError: A broker does not respond in time.
         """
-        async with self._advancing:
+        async with self._advance_lock:
             number = self._send(lambda number, _: messages.Look(number, group))
-            await self._confirm(number, "respond")
-            found = [records for broker in self._running() for records in broker.seen]
+            await self._wait_for_confirmations(number, "respond")
+            found = [records for broker in self._running() for records in broker.share_records]
         live = {(records.topic, records.partition) for records in found if not records.is_stored}
         return [
             records
@@ -379,12 +383,12 @@ class FaultService:
             if not records.is_stored or (records.topic, records.partition) not in live
         ]
 
-    async def _do_what_is_due(self, by_ms: int) -> None:
+    async def _run_due_tasks(self, by_ms: int) -> None:
         number = self._send(lambda number, _: self._added_time(number, by_ms))
-        await self._confirm(number, "finish retention, compaction and expiry")
+        await self._wait_for_confirmations(number, "finish retention, compaction and expiry")
 
     def _added_time(self, number: int, by_ms: int | None) -> messages.AdvanceTime:
-        return messages.AdvanceTime(number, self._stored, self._clients, by_ms)
+        return messages.AdvanceTime(number, self._added_for_data, self._added_for_clients, by_ms)
 
     def _state(self, number: int, broker: str) -> messages.SetFaults:
         faults = {
@@ -392,8 +396,8 @@ class FaultService:
             for key, fault in self._active_faults().items()
             if fault.node in (None, broker)
         }
-        cut = tuple(sorted(self._cut.get(broker, ())))
-        reports = self._is_recording, self._notices_reads, self._watches_sessions
+        cut = tuple(sorted(self._cut_callers.get(broker, ())))
+        reports = self._is_recording, self._tracks_reads, self._watches_sessions
         return messages.SetFaults(number, faults, cut, *reports)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -415,58 +419,62 @@ class FaultService:
             case messages.Hello():
                 broker.name = message.node
                 self._brokers.add(broker)
-                if self._stored.calls or self._clients.calls:
-                    broker.send(self._added_time(next(self._commands), None))
-                broker.send(self._state(next(self._commands), broker.name))
+                if self._added_for_data.calls or self._added_for_clients.calls:
+                    broker.send(self._added_time(next(self._command_numbers), None))
+                broker.send(self._state(next(self._command_numbers), broker.name))
             case messages.Done():
                 if isinstance(broker.pending.pop(message.number), messages.Look):
-                    broker.seen = message.records
-                if message.number in self._rebalanced:
-                    self._rebalanced[message.number] += message.members
+                    broker.share_records = message.records
+                if message.number in self._rebalanced_members:
+                    self._rebalanced_members[message.number] += message.members
                 self._confirmed.set()
             case messages.Matched():
                 self._on_match(broker, message)
             case recorded.ReadStart():
-                self._notice([message])
+                self._log_accesses([message])
             case recorded.RecordedRequest():
                 if len(self.requests) < RECORDED_MAX:
                     self.requests.append(message)
             case _:
                 assert_never(message)
 
-    def _notice(self, more: Sequence[recorded.AffectedPartition | recorded.ReadStart]) -> None:
-        self.noticed += more[: NOTICED_MAX - len(self.noticed)]
+    def _log_accesses(
+        self, entries: Sequence[recorded.AffectedPartition | recorded.ReadStart]
+    ) -> None:
+        self.access_log += entries[: ACCESS_LOG_MAX - len(self.access_log)]
 
     def _on_match(self, broker: _Broker, matched: messages.Matched) -> None:
         """Decide whether a fault affects a request that matches it. The decision is sent when the
         request may continue."""
         injected = self._faults.get(matched.fault)
         topics = [affected.topic for affected in matched.affected]
-        happens = injected is not None and injected.is_meant(topics) and injected.count(broker.name)
-        if injected is not None and happens:
-            self._notice(matched.affected)
+        fires = (
+            injected is not None and injected.topic_filter(topics) and injected.count(broker.name)
+        )
+        if injected is not None and fires:
+            self._log_accesses(matched.affected)
         if injected is not None and injected.fault.is_used_up(injected.matches):
             self._send(self._state)
-        go_on = partial(broker.send, messages.Proceed(matched.number, happens))
-        if injected is None or not happens:
-            go_on()
+        proceed = partial(broker.send, messages.Proceed(matched.number, fires))
+        if injected is None or not fires:
+            proceed()
         elif injected.fault.then == BROKER_KILLED:
             self._in_background(self._kill(broker.name))
         elif injected.fault.affects_consumers:
-            self._in_background(self._affect_consumers(injected.fault, matched, go_on))
+            self._in_background(self._affect_consumers(injected.fault, matched, proceed))
         elif injected.fault.delay_ms is not None:
-            asyncio.get_running_loop().call_later(injected.fault.delay_ms / 1_000, go_on)
-        elif injected.fault.is_held and injected.waiting is not None:
-            injected.waiting.append(go_on)
+            asyncio.get_running_loop().call_later(injected.fault.delay_ms / 1_000, proceed)
+        elif injected.fault.is_held and injected.release_callbacks is not None:
+            injected.release_callbacks.append(proceed)
         else:
-            go_on()
+            proceed()
 
     def _in_background(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.add(task := asyncio.create_task(work, name="fault"))
         task.add_done_callback(self._tasks.discard)
 
     async def _affect_consumers(
-        self, fault: Fault, matched: messages.Matched, go_on: Callable[[], None]
+        self, fault: Fault, matched: messages.Matched, proceed: Callable[[], None]
     ) -> None:
         """Carry out a fault of groups or applications, and let its request continue.
 
@@ -476,23 +484,25 @@ class FaultService:
         number = signal.SIGKILL if fault.then == APPLICATION_KILLED else signal.SIGTERM
         if fault.then in GROUP_OUTCOMES:
             # A commit does not wait for a heartbeat, which could not overtake it.
-            written = tuple(affected.topic for affected in matched.affected if not affected.group)
+            written_topics = tuple(
+                affected.topic for affected in matched.affected if not affected.group
+            )
             with suppress(TimeoutError):
                 await self.rebalance(
                     matched.group,
                     expels=fault.then == MEMBER_EXPELLED,
-                    fetched=matched.fetched,
-                    written=written,
+                    fetched_topics=matched.fetched,
+                    written_topics=written_topics,
                 )
-            go_on()
+            proceed()
         elif matched.fetched:
-            go_on()
+            proceed()
             await asyncio.sleep(messages.CLIENT_REACTION_S)
             self.interrupt_applications(number)
         else:
             self.interrupt_applications(number)
             await asyncio.sleep(messages.CLIENT_REACTION_S)
-            go_on()
+            proceed()
 
 
 def _now_ms() -> int:

@@ -65,19 +65,19 @@ class ForkServer:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._requests: dict[str, socket.socket] = {}
+        self._sockets: dict[str, socket.socket] = {}
         """For each kind of node."""
         self._process: subprocess.Popen[bytes] | None = None
 
     def prepare(self) -> None:
         """Start the fork server unless it is running. It starts up while this process does other
         work."""
-        if not self._requests and can_fork():
+        if not self._sockets and can_fork():
             with self._lock:
                 self._start()
 
     def _start(self) -> None:
-        if self._requests:
+        if self._sockets:
             return
         controller, stdin = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         broker, stdout = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -91,20 +91,20 @@ class ForkServer:
                 cwd="/",
                 start_new_session=True,
             )
-        self._requests = {"controller": controller, "broker": broker}
+        self._sockets = {"controller": controller, "broker": broker}
 
     def end(self) -> None:
         """Kill it. It has nothing to lose."""
-        if self._requests and self._process is not None:
-            self.leave()
+        if self._sockets and self._process is not None:
+            self.hand_over()
             with suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()
 
-    def leave(self) -> None:
+    def hand_over(self) -> None:
         """Hand the fork server over to a fork of this process, which continues to use it."""
-        while self._requests:
-            self._requests.popitem()[1].close()
+        while self._sockets:
+            self._sockets.popitem()[1].close()
 
     def fork(
         self,
@@ -143,11 +143,11 @@ class ForkServer:
 
     def _exchange(self, kind: str, request: bytes, files: Sequence[int]) -> tuple[int, int]:
         self._start()
-        requests = self._requests[kind]
+        connection = self._sockets[kind]
         try:
-            requests.settimeout(RESPONSE_TIMEOUT_S)
-            socket.send_fds(requests, [request], files)
-            response, received, _, _ = socket.recv_fds(requests, RESPONSE_BYTES_MAX, 1)
+            connection.settimeout(RESPONSE_TIMEOUT_S)
+            socket.send_fds(connection, [request], files)
+            response, received, _, _ = socket.recv_fds(connection, RESPONSE_BYTES_MAX, 1)
             if not received:
                 raise ConnectionResetError("the fork server has exited")
             return int(response), received[0]
@@ -167,7 +167,7 @@ def main() -> None:
     """Standard input is a socket that carries the requests for controllers, and standard output is
     one for brokers."""
     gc.disable()
-    signal.signal(signal.SIGCHLD, _forget_ended)
+    signal.signal(signal.SIGCHLD, _reap_children)
     run_node.find_packages()
     controllers, brokers = (socket.socket(fileno=os.dup(file)) for file in (STDIN, STDOUT))
     for file in (STDIN, STDOUT):
@@ -182,20 +182,20 @@ def main() -> None:
         _serve("controller", controllers)
 
 
-def _serve(kind: str, requests: socket.socket) -> None:
+def _serve(kind: str, connection: socket.socket) -> None:
     """Fork a node for each request, until there are no more, or an imported file has changed."""
     _import(f"{kind}.app")
-    modified: dict[str, int] = {}
+    mtimes_ns: dict[str, int] = {}
     while True:
-        data, files, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 3)
-        if not data or _have_changed(modified):  # A restarted node must run the installed version.
+        data, files, _, _ = socket.recv_fds(connection, REQUEST_BYTES_MAX, 3)
+        if not data or _have_changed(mtimes_ns):  # A restarted node must run the installed version.
             return
         request = json.loads(data)
         gc.freeze()  # A collection would copy the memory that all nodes share.
         if os.fork() == 0:
             _become_node(request["environment"], *files)
-            _send_process(requests)
-            requests.close()
+            _send_process(connection)
+            connection.close()
             run_node.main(request["command"])
             return
         for file in files:
@@ -207,15 +207,15 @@ def _import(module: str) -> None:
         import_module(module)
 
 
-def _forget_ended(*_: object) -> None:
+def _reap_children(*_: object) -> None:
     """Reap the nodes that have exited, which would otherwise keep their process ids."""
     with suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
 
 
-def _have_changed(modified: dict[str, int]) -> bool:
-    """Whether files of imported modules have changed since the last call. `modified` keeps their
+def _have_changed(mtimes_ns: dict[str, int]) -> bool:
+    """Whether files of imported modules have changed since the last call. `mtimes_ns` keeps their
     times."""
     files = (getattr(module, "__file__", None) for module in [*sys.modules.values()])
     for file in filter(None, files):
@@ -223,7 +223,7 @@ def _have_changed(modified: dict[str, int]) -> bool:
             time_ns = os.stat(file).st_mtime_ns
         except OSError:
             time_ns = 0
-        if modified.setdefault(file, time_ns) != time_ns:
+        if mtimes_ns.setdefault(file, time_ns) != time_ns:
             return True
     return False
 
@@ -241,11 +241,11 @@ def _become_node(environment: dict[str, str], stdin: int, output: int, directory
     os.environ.update(environment)
 
 
-def _send_process(requests: socket.socket) -> None:
+def _send_process(connection: socket.socket) -> None:
     """Respond with this process's id, and a file that becomes readable when it exits."""
     if sys.platform == "linux":
         pidfd = os.pidfd_open(os.getpid())
-        socket.send_fds(requests, [str(os.getpid()).encode()], [pidfd])
+        socket.send_fds(connection, [str(os.getpid()).encode()], [pidfd])
         os.close(pidfd)
 
 

@@ -63,12 +63,12 @@ async def start(
     Returns:
         None if the command has to be executed instead.
     """
-    words = len(run_node.PYTHON)
-    if not can_fork() or tuple(command[:words]) != run_node.PYTHON:
+    prefix_length = len(run_node.PYTHON)
+    if not can_fork() or tuple(command[:prefix_length]) != run_node.PYTHON:
         return None
     try:
         started = await asyncio.to_thread(
-            fork_server.fork, command[words:], environment, log_file, directory
+            fork_server.fork, command[prefix_length:], environment, log_file, directory
         )
     except OSError:
         return None  # Executing the command either works, or fails for the same reason.

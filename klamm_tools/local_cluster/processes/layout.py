@@ -82,7 +82,7 @@ class ClusterLayout:
     brokers: tuple[NodeLayout, ...]
     overrides: Mapping[str, str] = field(default_factory=dict)
     """Config keys for every node. They override those of the layout."""
-    grown: bool = False
+    controllers_changed: bool = False
     """Whether controllers were added or removed since the first start, so that only the log knows
     the voters."""
     secure: bool = False
@@ -173,7 +173,7 @@ class ClusterLayout:
         servers instead of voters, because the voter list changes, and a controller with an empty
         disk must not use an outdated one."""
         others = [controller.address for controller in self.controllers if controller != node]
-        if self.grown and others:
+        if self.controllers_changed and others:
             return {"controller.quorum.bootstrap.servers": ",".join(others)}
         voters = ",".join(
             f"{controller.node_id}@{controller.address}" for controller in self.controllers
@@ -184,19 +184,19 @@ class ClusterLayout:
         """Add a controller."""
         new = NodeLayout(kind=NodeKind.CONTROLLER, node_id=node_id, port=port, http_port=http_port)
         controllers = sorted((*self.controllers, new), key=lambda node: node.node_id)
-        return replace(self, controllers=tuple(controllers), grown=True)
+        return replace(self, controllers=tuple(controllers), controllers_changed=True)
 
     def without_controller(self, name: str) -> "ClusterLayout":
         """Remove a controller."""
         left = tuple(controller for controller in self.controllers if controller.name != name)
-        return replace(self, controllers=left, grown=True)
+        return replace(self, controllers=left, controllers_changed=True)
 
     def to_json(self) -> str:
         """Encode the layout for `layout_from_json`."""
         return json.dumps(
             {
                 "cluster_id": self.cluster_id,
-                "grown": self.grown,
+                "grown": self.controllers_changed,
                 "secure": self.secure,
                 "controllers": [_node_json(controller) for controller in self.controllers],
                 "brokers": [_node_json(broker) for broker in self.brokers],
@@ -227,7 +227,7 @@ def layout_from_json(
             ),
             brokers=tuple(_node(NodeKind.BROKER, broker) for broker in data["brokers"]),
             overrides={key: value for key, value in kept.items() if value or key not in former},
-            grown=bool(data["grown"]),
+            controllers_changed=bool(data["grown"]),
             secure=bool(data["secure"]),
         )
     except (KeyError, TypeError) as error:

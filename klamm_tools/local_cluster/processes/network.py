@@ -80,7 +80,7 @@ class Network:
         self._relay: Relay | None = None
         self._cuts: dict[Cut, _Links] = {}
         self._ids = count(1)
-        self._changing = asyncio.Lock()
+        self._change_lock = asyncio.Lock()
         """Keeps the relay and the brokers from getting two changes in different orders."""
 
     @property
@@ -117,10 +117,10 @@ class Network:
         if self._relay is not None:
             await self._relay.close()
 
-    async def name(self, controllers: Mapping[str, str]) -> None:
+    async def set_names(self, controllers: Mapping[str, str]) -> None:
         """Set the names of the controllers' addresses."""
         if self._relay is not None:
-            await self._relay.name(controllers)
+            await self._relay.set_names(controllers)
 
     def variables(self, node: str) -> Mapping[str, str]:
         """The environment variables with which a node connects to controllers."""
@@ -159,7 +159,7 @@ class Network:
                 raise ValueError(f"{node} cannot be cut off from itself")
         everybody_else = [name for name in (*controllers, *brokers, CLIENTS) if name not in side]
         links = _links(side, others or everybody_else, controllers)
-        async with self._changing:
+        async with self._change_lock:
             if len(self._cuts) >= CUTS_MAX:
                 raise CommandError(f"A cluster can have at most {CUTS_MAX} cuts. Heal some first.")
             for existing, its_links in self._cuts.items():
@@ -174,16 +174,16 @@ class Network:
                 await self._relay.cut(sorted(self._interrupted().by_relay))
         return cut
 
-    async def join(self, cut: Cut) -> bool:
+    async def reconnect(self, cut: Cut) -> bool:
         """End a cut. Links that another cut also interrupts stay interrupted. Returns False if the
         cut had already ended."""
-        async with self._changing:
+        async with self._change_lock:
             if (links := self._cuts.pop(cut, None)) is None:
                 return False
             self._on_events(_events(NodeEventKind.RECONNECTED, cut, links))
             remaining = self._interrupted()
             for broker, caller in sorted(links.at_brokers - remaining.at_brokers):
-                await self._faults.join(broker, caller)
+                await self._faults.reconnect(broker, caller)
             if links.by_relay and self._relay is not None:
                 await self._relay.cut(sorted(remaining.by_relay))
         return True

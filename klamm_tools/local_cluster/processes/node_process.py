@@ -26,7 +26,7 @@ from klamm_tools.local_cluster.processes.time_limit import time_limit
 
 STOP_TIMEOUT_S = 15.0
 """The time in which a node must end after SIGTERM. `close` then kills it."""
-NOTICE_S = 0.25
+EXIT_DETECTION_S = 0.25
 """The event loop notices within this time that a process has exited, even on a busy machine."""
 LOG_TAIL_BYTES = 4_096
 FIRST_POLL_S = 0.01
@@ -38,7 +38,7 @@ PROGRESS_INTERVAL_S = 2.0
 OnProgress = Callable[[str], None]
 """Prints a line about what a command is waiting for."""
 
-Obstacle = Callable[[], str]
+WhyBlocked = Callable[[], str]
 """Returns a sentence about a fault that keeps a node from becoming ready; empty if there is
 none."""
 
@@ -74,10 +74,10 @@ class NodeProcess:
         self._process: Process | ForkedProcess | None = None
         self._watch: asyncio.Task[None] | None = None
         self._paused = False
-        self.is_left_waiting = False
-        """Whether the last `wait_ready` returned early because of an obstacle, and the node has not
+        self.is_start_blocked = False
+        """Whether the last `wait_ready` returned early because the node was blocked, and it has not
         been killed or stopped since."""
-        self._starting = asyncio.Lock()
+        self._start_lock = asyncio.Lock()
         """Two tests may start the same node at once."""
 
     @property
@@ -115,14 +115,14 @@ class NodeProcess:
         Raises:
             StartError: The process cannot be started, or is paused.
         """
-        async with self._starting:
+        async with self._start_lock:
             if self.paused:
                 raise StartError(
                     f"{self.name} is paused: resume it with `klamm resume {self.name}`."
                 )
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(NOTICE_S):
-                    await self._ended()  # It may have been killed a moment ago.
+                async with asyncio.timeout(EXIT_DETECTION_S):
+                    await self._wait_for_exit()  # It may have been killed a moment ago.
             if self.running:
                 return
             properties = self._cluster.properties_file(self.layout)
@@ -157,7 +157,7 @@ class NodeProcess:
         self,
         timeout_s: float,
         on_progress: OnProgress = lambda _: None,
-        obstacle: Obstacle = str,
+        why_blocked: WhyBlocked = str,
         started_at: float | None = None,
     ) -> None:
         """Wait until the node is ready, and report from time to time why it is not.
@@ -166,7 +166,7 @@ class NodeProcess:
         restarts whenever a broker makes progress checking its logs. A broker need not be in sync.
 
         Two cases are reported and end the wait early: a controller that is only waiting to be added
-        to the voters, and a node that responds but faces an obstacle.
+        to the voters, and a node that responds but for which `why_blocked` gives a reason.
 
         Raises:
             StartError: The node exited, or is not ready in time. The message includes its reason.
@@ -187,9 +187,9 @@ class NodeProcess:
                         )
                     before = reasons
                     reasons = await not_ready("127.0.0.1", self.layout.http_port, tls)
-                    self.is_left_waiting = reasons not in ((), NO_RESPONSE) and bool(obstacle())
-                    if self.is_left_waiting:
-                        on_progress(obstacle())
+                    self.is_start_blocked = reasons not in ((), NO_RESPONSE) and bool(why_blocked())
+                    if self.is_start_blocked:
+                        on_progress(why_blocked())
                         return
                     awaited = [reason.waits_for for reason in reasons]
                     if awaited == [WaitReason.ADMINISTRATOR]:
@@ -215,9 +215,9 @@ class NodeProcess:
 
     async def kill(self) -> None:
         """Send SIGKILL, and wait until the process has ended. Does nothing if it is not running."""
-        self.is_left_waiting = False
+        self.is_start_blocked = False
         self._signal(signal.SIGKILL)
-        await self._ended()
+        await self._wait_for_exit()
 
     async def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
         """Send SIGTERM, which begins a controlled shutdown, and wait until the process has ended.
@@ -226,11 +226,11 @@ class NodeProcess:
         Raises:
             TimeoutError: It is still running after `timeout_s`.
         """
-        self.is_left_waiting = False
+        self.is_start_blocked = False
         self.resume()
         self._signal(signal.SIGTERM)
         async with time_limit(timeout_s, f"{self.name} to exit after SIGTERM"):
-            await self._ended()
+            await self._wait_for_exit()
 
     def pause(self) -> None:
         """Send SIGSTOP. The node's sockets stay open, but it does not respond.
@@ -255,7 +255,7 @@ class NodeProcess:
 
     async def close(self) -> None:
         """Stop the node, and kill it if it does not stop in time."""
-        async with self._starting:  # A start that was interrupted may still be under way.
+        async with self._start_lock:  # A start that was interrupted may still be under way.
             try:
                 await self.stop()
             except TimeoutError:
@@ -266,7 +266,7 @@ class NodeProcess:
             with contextlib.suppress(ProcessLookupError):
                 self._process.send_signal(number)
 
-    async def _ended(self) -> None:
+    async def _wait_for_exit(self) -> None:
         if self._watch is not None:
             await asyncio.shield(self._watch)
 

@@ -27,7 +27,7 @@ class PortLocks:
 
     def __init__(self) -> None:
         self._locks: dict[int, socket.socket] = {}
-        self.passed_over: int | None = None
+        self.busy_default_port: int | None = None
         """The default port that was in use, if that made the cluster choose other ports."""
 
     def close(self) -> None:
@@ -64,7 +64,7 @@ def choose_ports(base_port: int | None, nodes: int, locks: PortLocks) -> tuple[i
         StartError: A port is in use, or there are not enough free ones.
     """
     if base_port == 0:
-        return _free(2 * nodes, locks)
+        return _lock_free_ports(2 * nodes, locks)
     base = BASE_PORT if base_port is None else base_port
     wanted = (
         *range(base, base + nodes),
@@ -75,8 +75,8 @@ def choose_ports(base_port: int | None, nodes: int, locks: PortLocks) -> tuple[i
         return wanted
     if base_port is None:
         locks.close()
-        locks.passed_over = taken
-        return _free(2 * nodes, locks)
+        locks.busy_default_port = taken
+        return _lock_free_ports(2 * nodes, locks)
     raise StartError(
         f"Port {taken} is in use; with --base-port {base} the cluster needs {wanted[0]} to "
         f"{wanted[nodes - 1]} and {wanted[nodes]} to {wanted[-1]}. Stop the process or container "
@@ -84,7 +84,7 @@ def choose_ports(base_port: int | None, nodes: int, locks: PortLocks) -> tuple[i
     )
 
 
-def check_ports(ports: tuple[int, ...], locks: PortLocks) -> None:
+def lock_ports(ports: tuple[int, ...], locks: PortLocks) -> None:
     """Lock the ports that the cluster used before.
 
     Raises:
@@ -112,7 +112,7 @@ def bindable(port: int) -> bool:
         return client.connect_ex((HOST, port)) != 0
 
 
-def _free(count: int, locks: PortLocks) -> tuple[int, ...]:
+def _lock_free_ports(count: int, locks: PortLocks) -> tuple[int, ...]:
     free = (port for port in _candidates() if locks.take(port))
     chosen = tuple(islice(free, count))
     if len(chosen) < count:

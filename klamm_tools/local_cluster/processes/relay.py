@@ -75,7 +75,7 @@ class Relay:
             "no_grpc_proxy": "none.invalid",  # Overrides `no_proxy`, which often has localhost.
         }
 
-    async def name(self, names: Mapping[str, str]) -> None:
+    async def set_names(self, names: Mapping[str, str]) -> None:
         """Set the names of addresses."""
         await self._send({"names": dict(names)})
 
@@ -117,7 +117,7 @@ class _Network:
         """Serve a connection until either end closes it."""
         ends = [writer]
         try:
-            caller, address = _parsed(await self._request(reader, writer), self.password)
+            caller, address = _parse_connect(await self._request(reader, writer), self.password)
             host, _, port = address.rpartition(":")
             main_port, _, caller = caller.rpartition("~")  # For a connection to the liveness port.
             pair = frozenset((caller, self._names.get(f"{host}:{main_port or port}", address)))
@@ -125,10 +125,12 @@ class _Network:
             far_reader, far_writer = await asyncio.open_connection(host.strip("[]"), int(port))
             ends.append(far_writer)
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
-            there = asyncio.create_task(self._forward(pair, reader, far_writer))
-            back = asyncio.create_task(self._forward(pair, far_reader, writer))
-            _, left = await asyncio.wait((there, back), return_when=asyncio.FIRST_COMPLETED)
-            for task in left:
+            upstream = asyncio.create_task(self._forward(pair, reader, far_writer))
+            downstream = asyncio.create_task(self._forward(pair, far_reader, writer))
+            _, pending = await asyncio.wait(
+                (upstream, downstream), return_when=asyncio.FIRST_COMPLETED
+            )
+            for task in pending:
                 task.cancel()
         except (OSError, ValueError, EOFError, TimeoutError, asyncio.LimitOverrunError):
             pass  # The client sees that its connection is closed.
@@ -164,7 +166,7 @@ class _Network:
             await self._changed.wait()
 
 
-def _parsed(request: bytes, password: str) -> tuple[str, str]:
+def _parse_connect(request: bytes, password: str) -> tuple[str, str]:
     """The name of the client, and the address that it requests.
 
     Raises:
@@ -173,10 +175,10 @@ def _parsed(request: bytes, password: str) -> tuple[str, str]:
     first, *headers = request.decode().split("\r\n")
     method, address, _ = first.split(" ")
     fields = (header.partition(":") for header in headers)
-    named = {key.lower(): value.strip() for key, _, value in fields}
+    header_values = {key.lower(): value.strip() for key, _, value in fields}
     if method != "CONNECT":
         raise ValueError(method)
-    kind, _, credentials = named.get("proxy-authorization", "").partition(" ")
+    kind, _, credentials = header_values.get("proxy-authorization", "").partition(" ")
     if kind != "Basic":
         raise ValueError(kind)
     caller, _, sent = base64.b64decode(credentials).partition(b":")

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from klamm.common.errors import StartError
-from klamm_tools.local_cluster.processes.cluster_file import RunningNode, replace_file
+from klamm_tools.local_cluster.processes.cluster_file import NodeEntry, replace_file
 
 LOCK_NAME = ".lock"
 """A file in the cluster's directory, which is locked while the cluster runs."""
@@ -24,13 +24,13 @@ DEFAULT_HTTP_ADDRESS = "default"
 """Stands for the address of `klamm up --http`, whose port depends on what is free."""
 _HTTP_ADDRESS = "http-address"
 """A file in the cluster's directory, if the cluster was last started with HTTP."""
-_STARTED = "last-cluster"
+_CLUSTER_LIST = "last-cluster"
 """A file with one directory in each line. The cluster that was started last comes first."""
 
 
 def state_directory() -> Path:
-    if own := os.environ.get("KLAMM_STATE_DIR"):
-        return Path(own)
+    if configured := os.environ.get("KLAMM_STATE_DIR"):
+        return Path(configured)
     if state_home := os.environ.get("XDG_STATE_HOME"):
         return Path(state_home) / "klamm"
     return Path.home() / ".local" / "state" / "klamm"
@@ -47,11 +47,11 @@ def remember(directory: Path) -> None:
     this."""
     with contextlib.suppress(OSError):
         state_directory().mkdir(parents=True, exist_ok=True)
-        with _only_writer():
+        with _write_lock():
             first = directory.absolute()
-            others = [path for path in _started() if not _is_same(path, first)]
+            others = [path for path in _listed_directories() if not _is_same(path, first)]
             lines = "".join(f"{other}\n" for other in (first, *others))
-            replace_file(state_directory() / _STARTED, lines)
+            replace_file(state_directory() / _CLUSTER_LIST, lines)
 
 
 def _is_same(one: Path, other: Path) -> bool:
@@ -80,14 +80,14 @@ def remember_http_address(directory: Path, address: str | None) -> None:
 def last_directory() -> Path | None:
     """Return the most recently started cluster that is running, or else the most recently started
     one, or else a cluster in a default directory."""
-    usual = (default_directory(), default_directory(secure=True))
-    there = [*_started(), *filter(_holds_cluster, usual)]
-    return next(filter(is_running, there), next(iter(there), None))
+    defaults = (default_directory(), default_directory(secure=True))
+    candidates = [*_listed_directories(), *filter(_holds_cluster, defaults)]
+    return next(filter(is_running, candidates), next(iter(candidates), None))
 
 
 def running_directories() -> tuple[Path, ...]:
     """The clusters that are running, beginning with the one that was started last."""
-    return tuple(path for path in _started() if is_running(path))
+    return tuple(path for path in _listed_directories() if is_running(path))
 
 
 def is_running(directory: Path) -> bool:
@@ -113,7 +113,7 @@ def already_running(directory: Path) -> StartError:
     )
 
 
-def is_node_running(directory: Path, node: RunningNode) -> bool:
+def is_node_running(directory: Path, node: NodeEntry) -> bool:
     """Whether a node is still running after its supervisor was killed, which shows in the lock on
     its data directory. Its pid alone proves nothing, since another process may have it by now."""
     return node.pid is not None and is_running(directory / node.name / "data")
@@ -134,8 +134,8 @@ def socket_path(directory: Path, name: str) -> Iterator[Path]:
             path.unlink()  # Left by a killed process.
         yield path
         return
-    with _short_directory(name) as own:
-        yield Path(own, name)
+    with _short_directory(name) as temporary:
+        yield Path(temporary, name)
 
 
 def _short_directory(name: str) -> tempfile.TemporaryDirectory[str]:
@@ -143,20 +143,20 @@ def _short_directory(name: str) -> tempfile.TemporaryDirectory[str]:
     parents = dict.fromkeys((tempfile.gettempdir(), *SHORT_DIRECTORIES))
     for parent in parents:
         with contextlib.suppress(OSError):
-            own = tempfile.TemporaryDirectory(prefix="klamm-", dir=parent)
-            if len(os.fsencode(Path(own.name, name))) <= SOCKET_PATH_BYTES_MAX:
-                return own
-            own.cleanup()
+            temporary = tempfile.TemporaryDirectory(prefix="klamm-", dir=parent)
+            if len(os.fsencode(Path(temporary.name, name))) <= SOCKET_PATH_BYTES_MAX:
+                return temporary
+            temporary.cleanup()
     raise StartError(
         f"A socket path can be at most {SOCKET_PATH_BYTES_MAX} bytes, and each of "
         f"{', '.join(parents)} is too long or cannot be written. Set TMPDIR to a shorter path."
     )
 
 
-def _started() -> tuple[Path, ...]:
+def _listed_directories() -> tuple[Path, ...]:
     """The directories in the list that still have a cluster."""
     try:
-        lines = (state_directory() / _STARTED).read_text().splitlines()
+        lines = (state_directory() / _CLUSTER_LIST).read_text().splitlines()
     except (OSError, ValueError):
         return ()
     return tuple(Path(line) for line in lines if _holds_cluster(Path(line)))
@@ -170,7 +170,7 @@ def _holds_cluster(directory: Path) -> bool:
 
 
 @contextlib.contextmanager
-def _only_writer() -> Iterator[None]:
+def _write_lock() -> Iterator[None]:
     lock = os.open(state_directory(), os.O_RDONLY)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)

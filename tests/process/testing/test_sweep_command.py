@@ -154,7 +154,7 @@ def test_a_command_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None
 
 def test_a_run_ends_when_the_application_is_gone() -> None:
     kept = ApplicationRun("shop")
-    attempt = Attempt(None, PROCESSES_S, usual=[Run(applications=[kept])])
+    attempt = Attempt(None, PROCESSES_S, baseline=[Run(applications=[kept])])
     with running_cluster(1, "", 0) as (kafka, variables):
         result = run_once(Programs(kafka, variables, ["sleep", "1000"], ["true"]), attempt, None)
     assert (

@@ -129,13 +129,13 @@ async def test_requests_are_recorded_where_they_are_handled(world: FaultyBroker)
 async def test_where_clients_begin_to_read_is_noticed(world: FaultyBroker) -> None:
     client = await world.client()
     await client.ask(ApiKey.PRODUCE, 9, records(("t", 0)))
-    await world.service.notice_reads()
+    await world.service.track_reads()
     for offset in (1, 1, 0, 1):
         asked = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1_000}
         request = message(ApiKey.FETCH, {"topics": [{"topic": "t", "partitions": [asked]}]})
         await client.ask(ApiKey.FETCH, 12, request)
     await world.service.catch_up()
-    assert world.service.noticed == [ReadStart("test", "t", 0, offset) for offset in (1, 0)]
+    assert world.service.access_log == [ReadStart("test", "t", 0, offset) for offset in (1, 0)]
     world.one.apis[ApiKey.FETCH] = APIS[ApiKey.FETCH]
 
 
@@ -164,7 +164,7 @@ async def test_a_lost_request_or_response(
     client.writer.write(client.frame(ApiKey.PRODUCE, 9, records(("t", 0), acks=acks)))
     assert await client.is_closed()
     assert (world.end_offset("t"), fault.hits) == (written, 1)
-    (affected,) = world.service.noticed
+    (affected,) = world.service.access_log
     assert isinstance(affected, AffectedPartition)
     assert (affected.then, affected.topic, affected.partition, affected.offset) == (then, "t", 0, 0)
     assert len(read_records(b64decode(affected.batch))) == 1

@@ -89,7 +89,7 @@ async def test_a_start_without_a_majority_says_so_and_returns(
     await asyncio.to_thread(lifecycle.change_node, directory, "start", "broker-1", heard.append)
     assert heard[-1].startswith("broker-1 is waiting for a majority of the controllers; ")
     assert heard[-1].endswith("controller-1 is paused.")
-    assert supervisor.cluster.node("broker-1").is_left_waiting
+    assert supervisor.cluster.node("broker-1").is_start_blocked
     broker = supervisor.cluster.node("broker-1")
     if gives_up:
         assert broker.pid is not None
@@ -98,7 +98,7 @@ async def test_a_start_without_a_majority_says_so_and_returns(
     reason.unlink()
     await asked(directory, "resume", "controller-1")
     assert broker.running
-    assert not broker.is_left_waiting
+    assert not broker.is_start_blocked
 
 
 async def test_the_client_gets_the_reasons_why_a_node_is_not_ready(
@@ -167,14 +167,14 @@ async def test_without_a_supervisor_nodes_are_stopped_by_signals(
         await cluster.start()
         fcntl.flock(cluster._lock, fcntl.LOCK_UN)  # As the kernel does for a killed owner.
         await asyncio.to_thread(lifecycle.change_node, directory, "kill", "broker-1")
-        await cluster.node("broker-1")._ended()
+        await cluster.node("broker-1")._wait_for_exit()
         with pytest.raises(CommandError, match="Unknown node broker-7"):
             lifecycle.change_node(directory, "kill", "broker-7")
         with pytest.raises(CommandError, match="No cluster is running"):
             lifecycle.change_node(directory, "start", "broker-1")
         assert await asyncio.to_thread(lifecycle.stop, directory)
         # Another process may notice the end of the nodes before this one's event loop does.
-        await asyncio.gather(*(node._ended() for node in cluster.nodes.values()))
+        await asyncio.gather(*(node._wait_for_exit() for node in cluster.nodes.values()))
         assert not any(node.running for node in cluster.nodes.values())
 
 

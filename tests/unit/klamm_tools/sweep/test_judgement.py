@@ -104,8 +104,8 @@ OF_COPIERS = {
     "the test waits for offset 3": (LOG, copier(CHECK), Harm.FAILED),
     "takes a marker for a record": (LOG, copier(None, "abx"), Harm.INVENTED),
     "has offsets in its results": (LOG, copier(CHECK, "xy"), Harm.FAILED),
-    "duplicates": (KILLED, copier(CHECK, "aab"), Harm.DOUBLED),
-    "counts a record twice": (KILLED, copier(CHECK, "abx"), Harm.DOUBLED),
+    "duplicates": (KILLED, copier(CHECK, "aab"), Harm.DUPLICATED),
+    "counts a record twice": (KILLED, copier(CHECK, "abx"), Harm.DUPLICATED),
     "the test expects the refused commit": (COMMIT, copier(CHECK, "ab", 2), Harm.FAILED),
     "drops a batch with an undecodable value": (
         UNDECODABLE,
@@ -137,7 +137,7 @@ OF_SOURCES = {
         source(None, "b", facts=MISSING, requests=REFUSED + LOOKED),
         None,
     ),
-    "sends again": (trial("response lost"), source(CHECK, "aab", facts=RESENT), Harm.DOUBLED),
+    "sends again": (trial("response lost"), source(CHECK, "aab", facts=RESENT), Harm.DUPLICATED),
 }
 
 
@@ -181,7 +181,7 @@ def test_every_failed_run_counts_on_request() -> None:
 def test_what_is_so_without_faults_is_not_blamed_on_them() -> None:
     job = copier(None, applications=app(is_gone=True), facts=RESENT)
     assert judge(KILLED, job, [job, job], Strictness()) is None
-    assert not Attempt(KILLED, 1.0, usual=[job, job]).needs_applications
+    assert not Attempt(KILLED, 1.0, baseline=[job, job]).needs_applications
 
 
 def test_a_consumer_that_does_not_commit_loses_records_in_a_restart() -> None:
@@ -212,7 +212,7 @@ def test_the_output_is_compared_as_far_as_runs_without_faults_agree(
 def test_a_run_has_settled_when_its_input_is_committed_and_its_output_whole(
     out: str, left: int, expected: bool
 ) -> None:
-    attempt = Attempt(KILLED, 1.0, usual=2 * [copier(None)])
+    attempt = Attempt(KILLED, 1.0, baseline=2 * [copier(None)])
     assert attempt.is_settled(copier(None, out, left)) == expected
 
 

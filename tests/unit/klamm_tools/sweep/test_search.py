@@ -162,7 +162,7 @@ def test_a_fault_is_not_blamed_if_the_test_has_begun_to_fail_without_it() -> Non
 
 
 @pytest.mark.parametrize(
-    ("by_fixtures", "where", "after"),
+    ("fixture_matches", "where", "after"),
     [
         (0, "at the beginning", ", after=1"),
         (1, "at the beginning", ""),
@@ -170,9 +170,9 @@ def test_a_fault_is_not_blamed_if_the_test_has_begun_to_fail_without_it() -> Non
     ],
 )
 def test_the_line_to_paste_does_not_count_what_was_sent_before_it(
-    by_fixtures: int, where: str, after: str
+    fixture_matches: int, where: str, after: str
 ) -> None:
-    failed = replace(CRASHED, by_fixtures=by_fixtures)
+    failed = replace(CRASHED, fixture_matches=fixture_matches)
     report = swept(lambda fault: failed if fault.after else PASSED, is_all=True, only=[LOST])
     assert f'add {where}:\n    kafka.fault("Produce", then="{LOST}"{after})' in report.text()
 
@@ -206,7 +206,7 @@ def test_a_line_accepts_only_its_test_and_its_harm(other: dict[str, str]) -> Non
 def test_an_accepted_finding_that_is_gone_is_named_if_its_fault_was_tried() -> None:
     line = Accepted("test_shop", "crashed", WHAT)
     assert f"Accepted, but no longer found: {line}" in swept(lambda _: PASSED, [line]).text()
-    assert swept(lambda _: PASSED, [line], only=["NOT_ENOUGH_REPLICAS"]).gone == []
+    assert swept(lambda _: PASSED, [line], only=["NOT_ENOUGH_REPLICAS"]).accepted_and_gone == []
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from klamm_tools.sweep.command import ended
+from klamm_tools.sweep.command import run_command
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def test_an_interruption_is_not_raised_within_popen(interrupted: list[BaseExcept
     """It could keep a lock there, and the next wait for the process would never end."""
     signal.signal(signal.SIGHUP, signal.default_int_handler)
     with pytest.raises(KeyboardInterrupt):
-        ended(["sleep", "1000"], {"PATH": "/bin:/usr/bin"})
+        run_command(["sleep", "1000"], {"PATH": "/bin:/usr/bin"})
     assert interrupted == []
 
 
@@ -43,4 +43,4 @@ def test_an_interruption_is_not_raised_within_popen(interrupted: list[BaseExcept
 def test_an_ignored_signal_does_not_end_the_command() -> None:
     """As with nohup."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    assert ended(["sh", "-c", "sleep 0.1; exit 3"], {"PATH": "/bin:/usr/bin"}) == 3
+    assert run_command(["sh", "-c", "sleep 0.1; exit 3"], {"PATH": "/bin:/usr/bin"}) == 3

@@ -5,7 +5,15 @@ import pytest
 from klamm.faults.fault import TEST_PRODUCER
 from klamm.faults.recorded import RecordedRequest
 from klamm_tools.sweep.report import fault_line
-from klamm_tools.sweep.trials import LATE_MS, Aim, Aiming, Scope, Trial, is_chosen, planned
+from klamm_tools.sweep.trials import (
+    LATE_MS,
+    Scope,
+    Target,
+    TargetFilter,
+    Trial,
+    is_chosen,
+    plan_trials,
+)
 
 
 def sent(
@@ -30,7 +38,7 @@ BILLING = [*INPUT, BILL, COMMIT, BILL, COMMIT]
 
 
 def trials_of(requests: list[RecordedRequest], scope: Scope | None = None) -> list[Trial]:
-    return planned(requests, requests, scope or Scope())
+    return plan_trials(requests, requests, scope or Scope())
 
 
 def lines(requests: list[RecordedRequest], scope: Scope | None = None) -> list[str]:
@@ -142,7 +150,7 @@ def test_names_that_are_new_in_each_run_are_matched_by_their_order() -> None:
             for name in ("orders", "bills", "orders")
         ]
 
-    trials = planned(run("7f3a"), run("b2"), Scope())
+    trials = plan_trials(run("7f3a"), run("b2"), Scope())
     assert [
         (trial.what, trial.fault.after, trial.fault.topic)
         for trial in trials
@@ -155,7 +163,7 @@ def test_names_that_are_new_in_each_run_are_matched_by_their_order() -> None:
 
 
 def test_what_differs_from_run_to_run_is_not_tried() -> None:
-    trials = planned([ORDER, ORDER, COMMIT], [ORDER], Scope())
+    trials = plan_trials([ORDER, ORDER, COMMIT], [ORDER], Scope())
     assert {trial.fault.after for trial in trials} == {0}
     assert {trial.fault.api for trial in trials} == {"Produce"}
 
@@ -164,7 +172,7 @@ def test_headings_are_short() -> None:
     def run(suffix: str) -> list[RecordedRequest]:
         return [sent("OffsetCommit", group=200 * "g", topic=f"{200 * 't'}-{suffix}")]
 
-    trials = planned(run("7f3a"), run("b2"), Scope())
+    trials = plan_trials(run("7f3a"), run("b2"), Scope())
     assert max(len(trial.what) for trial in trials) < 140
 
 
@@ -177,7 +185,7 @@ def generated(suffix: str) -> list[RecordedRequest]:
 
 
 def test_names_without_a_lasting_part_are_described() -> None:
-    trials = planned(generated("a"), generated("b"), Scope())
+    trials = plan_trials(generated("a"), generated("b"), Scope())
     assert {
         "the response to the 1st Produce for the output topic is lost",
         "the response to the 1st OffsetCommit for the group and the input topic is lost",
@@ -186,11 +194,11 @@ def test_names_without_a_lasting_part_are_described() -> None:
 
 @pytest.mark.parametrize("batches", [1, 2, 3])
 def test_a_topic_with_a_new_name_is_hit_however_other_topics_are_batched(batches: int) -> None:
-    trial = planned(generated("a"), generated("b"), Scope())[0]
-    assert (trial.fault.after, trial.aim) == (2, Aim(topic=1, after=0))
-    aiming = Aiming(Aim(topic=1, after=0))
+    trial = plan_trials(generated("a"), generated("b"), Scope())[0]
+    assert (trial.fault.after, trial.target) == (2, Target(topic=1, after=0))
+    aiming = TargetFilter(Target(topic=1, after=0))
     topics = [*batches * ["c1"], "c2", "c1", "c2"]
-    assert [topic for topic in topics if aiming.is_meant([topic])] == ["c2", "c2"]
+    assert [topic for topic in topics if aiming.accepts([topic])] == ["c2", "c2"]
 
 
 def test_a_request_for_two_new_topics_is_tried_once() -> None:
@@ -198,4 +206,4 @@ def test_a_request_for_two_new_topics_is_tried_once() -> None:
         places = ({"topic": f"orders-{suffix}"}, {"topic": f"bills-{suffix}"})
         return [RecordedRequest("CreateTopics", "shop", places, is_done=True)]
 
-    assert len(planned(run("a"), run("b"), Scope())) == 1
+    assert len(plan_trials(run("a"), run("b"), Scope())) == 1

@@ -64,7 +64,7 @@ def produced(then: str, *values: str, end: int = 0, at_ms: int = 5) -> AffectedP
 
 def said(affected: AffectedPartition | None, *batches: Batch) -> list[str]:
     return verdict(
-        Evidence(logs={ORDERS: batches}, noticed=() if affected is None else (affected,))
+        Evidence(logs={ORDERS: batches}, access_log=() if affected is None else (affected,))
     )
 
 
@@ -80,7 +80,7 @@ def test_a_client_has_sent_records_again() -> None:
 
 
 def test_an_application_has_sent_a_record_again() -> None:
-    again = Evidence(logs={ORDERS: [stored(0, "a"), stored(1, "a", at_ms=25)]}, noticed=(LOST,))
+    again = Evidence(logs={ORDERS: [stored(0, "a"), stored(1, "a", at_ms=25)]}, access_log=(LOST,))
     assert [fact.kind for fact in facts(again)] == [FactKind.RESENT]
     (line,) = said(LOST, stored(0, "a"), stored(1, "a", at_ms=25))
     assert line == (
@@ -190,9 +190,9 @@ def test_a_group_reads_again_what_it_could_not_commit() -> None:
     other = ReadStart("audit", "orders", 0, 0)
     refused = refused_commit("REBALANCE_IN_PROGRESS")
     logs = {ORDERS: [stored(0, "a", "b")]}
-    assert verdict(Evidence(logs=logs, noticed=[again, refused, other])) == []
-    assert verdict(Evidence(logs=logs, noticed=[refused_commit("response lost"), again])) == []
-    (line,) = verdict(Evidence(logs=logs, noticed=[refused, again]))
+    assert verdict(Evidence(logs=logs, access_log=[again, refused, other])) == []
+    assert verdict(Evidence(logs=logs, access_log=[refused_commit("response lost"), again])) == []
+    (line,) = verdict(Evidence(logs=logs, access_log=[refused, again]))
     assert line == (
         "Group bills could not commit offset 2 of orders-0, because the request got "
         "REBALANCE_IN_PROGRESS. Its client shop then read again from offset 0."
@@ -233,7 +233,7 @@ def test_nobody_has_read_what_a_group_has_committed(
     lines = verdict(
         Evidence(
             logs={ORDERS: [stored(0, "a", "b", "c")], OFFSETS: [committed(*offsets)]},
-            noticed=[ReadStart("shop", "orders", 0, start)],
+            access_log=[ReadStart("shop", "orders", 0, start)],
             knows_reads=knows_reads,
         )
     )
@@ -243,7 +243,7 @@ def test_nobody_has_read_what_a_group_has_committed(
 
 def test_there_is_a_limit() -> None:
     lost = [produced("request lost", str(number)) for number in range(LINES_MAX + 5)]
-    lines = verdict(Evidence(logs={ORDERS: []}, noticed=lost))
+    lines = verdict(Evidence(logs={ORDERS: []}, access_log=lost))
     assert len(lines) == LINES_MAX + 1
     assert lines[-1] == "… and 5 more"
 
@@ -251,8 +251,8 @@ def test_there_is_a_limit() -> None:
 @pytest.mark.slow
 def test_it_is_not_certain_that_a_record_is_missing_if_others_are() -> None:
     lost = [produced("request lost", "a")]
-    assert verdict(Evidence(logs={ORDERS: [stored(1, "b")]}, noticed=lost)) == []
+    assert verdict(Evidence(logs={ORDERS: [stored(1, "b")]}, access_log=lost)) == []
     unread = {TopicPartition("orders", number): "there was no time" for number in (1, 2)}
-    assert verdict(Evidence(logs={ORDERS: []}, noticed=lost, unread=unread)) == [
+    assert verdict(Evidence(logs={ORDERS: []}, access_log=lost, unread=unread)) == [
         "Not checked: orders-1 and orders-2, because there was no time."
     ]

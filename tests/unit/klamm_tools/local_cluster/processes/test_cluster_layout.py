@@ -111,7 +111,7 @@ def test_a_new_controller_gets_bootstrap_servers_instead_of_voters(directory: Pa
         "9098",
     ]
     again = layout_from_json(made.to_json(), directory)
-    assert again.grown
+    assert again.controllers_changed
     assert again.controllers == made.controllers
 
 

@@ -13,8 +13,8 @@ from klamm_tools.local_cluster.processes.ports import (
     HTTP_PORT_STEP,
     PortLocks,
     bindable,
-    check_ports,
     choose_ports,
+    lock_ports,
 )
 
 
@@ -73,7 +73,7 @@ def test_a_port_in_use_is_named(locks: PortLocks, free_base: int) -> None:
         with pytest.raises(StartError, match=f"Port {free_base + 1} is in use"):
             choose_ports(free_base, 2, locks)
         with pytest.raises(StartError, match="which this cluster used before"):
-            check_ports((free_base + 1,), locks)
+            lock_ports((free_base + 1,), locks)
 
 
 def test_default_ports_that_are_in_use_are_replaced_and_named(
@@ -82,7 +82,7 @@ def test_default_ports_that_are_in_use_are_replaced_and_named(
     monkeypatch.setattr(ports, "BASE_PORT", free_base)
     with socket.create_server(("127.0.0.1", free_base + 1)):
         chosen = choose_ports(None, 2, locks)
-    assert locks.passed_over == free_base + 1
+    assert locks.busy_default_port == free_base + 1
     assert all(port in FREE_PORTS for port in chosen)
 
 
