@@ -21,9 +21,9 @@ from klamm.protocol.messages.describe_acls import DescribeAclsRequest
 from klamm_tools.admin_client.kafka_client import KafkaClient, check
 
 
-async def describe(client: KafkaClient, which: AclFilter) -> list[AccessControlEntry]:
+async def describe(client: KafkaClient, acl_filter: AclFilter) -> list[AccessControlEntry]:
     """The ACLs that match the filter."""
-    response = await client.any(DescribeAclsRequest(**_filter(which)))
+    response = await client.any(DescribeAclsRequest(**_filter_fields(acl_filter)))
     check(response)
     return sorted(_entry(resource, acl) for resource in response.resources for acl in resource.acls)
 
@@ -49,7 +49,9 @@ async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> 
 
 async def delete(client: KafkaClient, filters: Iterable[AclFilter]) -> list[AccessControlEntry]:
     """Remove all ACLs that match any filter, and return them."""
-    request = DeleteAclsRequest(filters=[DeleteAclsFilter(**_filter(which)) for which in filters])
+    request = DeleteAclsRequest(
+        filters=[DeleteAclsFilter(**_filter_fields(acl_filter)) for acl_filter in filters]
+    )
     removed = set()
     for result in (await client.any(request)).filter_results:
         check(result)
@@ -59,27 +61,27 @@ async def delete(client: KafkaClient, filters: Iterable[AclFilter]) -> list[Acce
     return sorted(removed)
 
 
-def _filter(which: AclFilter) -> dict[str, Any]:
+def _filter_fields(acl_filter: AclFilter) -> dict[str, Any]:
     """The fields of a filter, which are the same in both requests."""
     return {
-        "resource_type_filter": which.resource_type,
-        "resource_name_filter": which.resource_name,
-        "pattern_type_filter": which.pattern_type,
-        "principal_filter": which.principal,
-        "host_filter": which.host,
-        "operation": which.operation,
-        "permission_type": which.permission,
+        "resource_type_filter": acl_filter.resource_type,
+        "resource_name_filter": acl_filter.resource_name,
+        "pattern_type_filter": acl_filter.pattern_type,
+        "principal_filter": acl_filter.principal,
+        "host_filter": acl_filter.host,
+        "operation": acl_filter.operation,
+        "permission_type": acl_filter.permission,
     }
 
 
 # Any: the fields are the same in the messages of several APIs.
-def _entry(resource: Any, rest: Any) -> AccessControlEntry:
+def _entry(resource: Any, acl: Any) -> AccessControlEntry:
     return AccessControlEntry(
         AclResourceType(resource.resource_type),
         resource.resource_name,
         PatternType(resource.pattern_type),
-        rest.principal,
-        rest.host,
-        AclOperation(rest.operation),
-        Permission(rest.permission_type),
+        acl.principal,
+        acl.host,
+        AclOperation(acl.operation),
+        Permission(acl.permission_type),
     )

@@ -84,16 +84,16 @@ def changes_to(values: Mapping[str, str | None]) -> list[Change]:
     ]
 
 
-async def names(client: KafkaClient, kind: ResourceType) -> list[str]:
+async def names(client: KafkaClient, resource_type: ResourceType) -> list[str]:
     """The names of the resources of a type that have configs, in alphabetical order."""
-    request = ListConfigResourcesRequest(resource_types=[kind])
+    request = ListConfigResourcesRequest(resource_types=[resource_type])
     response = await client.any(request)
     check(response)
     # Before version 4.1, Apache Kafka lists only client metrics, whatever it is asked for.
     return sorted(
         resource.resource_name
         for resource in response.config_resources
-        if resource.resource_type == kind
+        if resource.resource_type == resource_type
     )
 
 
@@ -101,10 +101,10 @@ async def describe(
     client: KafkaClient, resource: Resource, *, with_synonyms: bool = False
 ) -> list[Config]:
     """All configs of a resource, in the broker's order."""
-    wanted = DescribeConfigsResource(
+    requested = DescribeConfigsResource(
         resource_type=resource.type, resource_name=resource.name, configuration_keys=None
     )
-    request = DescribeConfigsRequest(resources=[wanted], include_synonyms=with_synonyms)
+    request = DescribeConfigsRequest(resources=[requested], include_synonyms=with_synonyms)
     response = await _send(client, resource, request)
     check(response.results[0])
     return response.results[0].configs
@@ -116,10 +116,10 @@ async def describe_brokers(
     """Return the given configs, or all of them, for each available broker."""
 
     def request(broker_id: int) -> DescribeConfigsRequest:
-        own = DescribeConfigsResource(
+        resource = DescribeConfigsResource(
             resource_type=ResourceType.BROKER, resource_name=str(broker_id), configuration_keys=keys
         )
-        return DescribeConfigsRequest(resources=[own])
+        return DescribeConfigsRequest(resources=[resource])
 
     responses = await client.send_to_all(request)
     for response in responses.values():
@@ -130,12 +130,14 @@ async def describe_brokers(
 async def is_klamm(client: KafkaClient) -> bool:
     """Whether the brokers are Klamm's. False if this user may not see their configuration."""
     try:
-        brokers = await describe_brokers(client)
+        configs_by_broker = await describe_brokers(client)
     except ApiError as error:
         if error.code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
             return False
         raise
-    return any(broker.name.startswith("klamm.") for broker in brokers[min(brokers)])
+    return any(
+        config.name.startswith("klamm.") for config in configs_by_broker[min(configs_by_broker)]
+    )
 
 
 async def describe_topics(
@@ -147,7 +149,7 @@ async def describe_topics(
 ) -> dict[str, list[Config]]:
     """Return the given configs, or all of them, for each topic, in the broker's order. With
     `if_exists`, a topic that does not exist is left out, instead of causing an error."""
-    found = {}
+    topic_configs = {}
     for chunk in _chunks(topics):
         resources = [
             DescribeConfigsResource(
@@ -160,8 +162,8 @@ async def describe_topics(
             if if_exists and result.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                 continue
             check(result)
-            found[result.resource_name] = result.configs
-    return found
+            topic_configs[result.resource_name] = result.configs
+    return topic_configs
 
 
 async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
@@ -199,24 +201,24 @@ def _alter_request(changes: Mapping[Resource, Iterable[Change]]) -> IncrementalA
             resource_name=resource.name,
             configs=[
                 AlterableConfig(name=key, config_operation=operation, value=value)
-                for key, operation, value in own
+                for key, operation, value in resource_changes
             ],
         )
-        for resource, own in changes.items()
+        for resource, resource_changes in changes.items()
     ]
     return IncrementalAlterConfigsRequest(resources=resources)
 
 
 def _chunks(topics: Iterable[str]) -> list[list[str]]:
-    every = list(topics)
-    starts = range(0, len(every), RESOURCES_PER_REQUEST)
-    return [every[start : start + RESOURCES_PER_REQUEST] for start in starts]
+    topic_names = list(topics)
+    starts = range(0, len(topic_names), RESOURCES_PER_REQUEST)
+    return [topic_names[start : start + RESOURCES_PER_REQUEST] for start in starts]
 
 
 async def _send(client: KafkaClient, resource: Resource, request: Request[Response]) -> Response:
     """Send a request to any broker, or to the broker whose configs it concerns."""
-    of_one_broker = resource.type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
-    if not of_one_broker or not resource.name.isdecimal():
+    is_broker_resource = resource.type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
+    if not is_broker_resource or not resource.name.isdecimal():
         return await client.any(request)
     address = (await client.brokers()).get(int(resource.name))
     if address is None:

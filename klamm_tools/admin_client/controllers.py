@@ -128,9 +128,11 @@ async def all_pages(
     """
     request = copy(request)
     request.page_size = PAGE_SIZE
-    responses: AsyncIterator[Any] = pages(lambda request: call(request, timeout_ms), request)
-    whole = await anext(responses)
+    responses: AsyncIterator[Any] = pages(
+        lambda page_request: call(page_request, timeout_ms), request
+    )
+    merged = await anext(responses)
     async for response in responses:
-        whole.MergeFrom(response)
-    whole.next_page_token = ""
-    return cast("Response", whole)
+        merged.MergeFrom(response)
+    merged.next_page_token = ""
+    return cast("Response", merged)

@@ -19,14 +19,16 @@ class ElectionType(IntEnum):
 
 
 async def elect(
-    client: KafkaClient, kind: ElectionType, partitions: Iterable[TopicPartition] | None = None
+    client: KafkaClient,
+    election_type: ElectionType,
+    partitions: Iterable[TopicPartition] | None = None,
 ) -> dict[TopicPartition, ApiError | None]:
     """Elect leaders, and return each partition's result: None if it has a new leader, or
     ELECTION_NOT_NEEDED if it already has the right one. Raises the errors of `KafkaClient.any`.
 
     Args:
         client: The cluster.
-        kind: Which replicas may become the leader.
+        election_type: Which replicas may become the leader.
         partitions: By default, all of them. The result then omits those that need no election.
     """
     topics: dict[str, list[int]] = {}
@@ -36,7 +38,7 @@ async def elect(
         TopicPartitions(topic=name, partitions=indexes) for name, indexes in topics.items()
     ]
     request = ElectLeadersRequest(
-        election_type=kind,
+        election_type=election_type,
         topic_partitions=None if partitions is None else topic_partitions,
         timeout_ms=TIMEOUT_MS,
     )

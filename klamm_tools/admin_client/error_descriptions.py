@@ -18,7 +18,7 @@ class ErrorDescription(NamedTuple):
 
 def describe(code: int) -> ErrorDescription:
     """Return an error code's description, or that of UNKNOWN_SERVER_ERROR for an unknown code."""
-    return _all().get(code, _all()[ErrorCode.UNKNOWN_SERVER_ERROR])
+    return _descriptions().get(code, _descriptions()[ErrorCode.UNKNOWN_SERVER_ERROR])
 
 
 def java_text(error: ApiError) -> str:
@@ -27,7 +27,7 @@ def java_text(error: ApiError) -> str:
 
 
 @cache
-def _all() -> dict[int, ErrorDescription]:
+def _descriptions() -> dict[int, ErrorDescription]:
     text = Path(__file__).with_name("error_codes.tsv").read_text()
     rows = (line.split("\t") for line in text.splitlines() if not line.startswith("#"))
     return {int(code): ErrorDescription(exception, message) for code, exception, message in rows}

@@ -54,16 +54,16 @@ DEAD = "Dead"
 PREPARING_REBALANCE = "PreparingRebalance"
 COMPLETING_REBALANCE = "CompletingRebalance"
 
-VERSION_WITH_NAMES = 9
+LAST_VERSION_WITH_TOPIC_NAMES = 9
 """The last version of OffsetFetch and OffsetCommit that has topic names. Later ones have ids, which
 a client would have to look up."""
 
-_UPGRADED = 1
+_CONSUMER_PROTOCOL_MEMBER = 1
 """The type of members that use the consumer protocol (KIP-848)."""
 
 _NO_SUCH_TOPIC = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.INVALID_TOPIC_EXCEPTION)
 
-MARKERS_MAX = 10
+MARKER_LAG_MAX = 10
 """A lag up to this size is checked for transaction markers, which takes a Fetch."""
 
 
@@ -143,23 +143,23 @@ async def list_groups(
     `protocols` selects other protocol types, and None selects groups of all kinds."""
     request = ListGroupsRequest(states_filter=list(states), types_filter=list(types))
     while True:
-        found = []
+        listed_groups = []
         try:
             for response in (await client.send_to_all(lambda _: request)).values():
                 check(response)
-                found += response.groups
+                listed_groups += response.groups
         except ApiError as error:
             if error.code not in (
                 ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
                 ErrorCode.COORDINATOR_NOT_AVAILABLE,
             ):
                 raise
-            client.obstacle = str(error)
+            client.retry_reason = str(error)
         else:
             # A broker that is cut off from the controllers still lists the groups that it has lost.
             by_name = {
                 group.group_id: group
-                for group in found
+                for group in listed_groups
                 if protocols is None or group.protocol_type in protocols
             }
             return [by_name[name] for name in sorted(by_name)]
@@ -220,28 +220,28 @@ def _member(member: consumer_group_describe.Member) -> Member:
         partitions_of(member.assignment),
         partitions_of(member.target_assignment),
         member.member_epoch,
-        None if member.member_type < 0 else member.member_type == _UPGRADED,
+        None if member.member_type < 0 else member.member_type == _CONSUMER_PROTOCOL_MEMBER,
         tuple(member.subscribed_topic_names),
         member.subscribed_topic_regex or "",
     )
 
 
-def _classic_member(result: describe_groups.DescribedGroupMember) -> Member:
-    assigned = consumer_protocol.assignment(bytes(result.member_assignment))
+def _classic_member(described_member: describe_groups.DescribedGroupMember) -> Member:
+    assigned = consumer_protocol.assignment(bytes(described_member.member_assignment))
     partitions = [
         TopicPartition(topic.topic, partition)
         for topic in assigned
         for partition in topic.partitions
     ]
     member = Member(
-        result.member_id,
-        result.group_instance_id,
-        result.client_id,
-        result.client_host,
+        described_member.member_id,
+        described_member.group_instance_id,
+        described_member.client_id,
+        described_member.client_host,
         partitions,
         [],
     )
-    subscription = consumer_protocol.subscription(bytes(result.member_metadata))
+    subscription = consumer_protocol.subscription(bytes(described_member.member_metadata))
     return member._replace(topics=tuple(subscription.topics if subscription else ()))
 
 
@@ -249,17 +249,17 @@ async def fetch_offsets(client: KafkaClient, name: str) -> dict[TopicPartition, 
     """The committed offsets of a group; none if there is no such group."""
     request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
     group = await _send(client, name, request, _offsets_of_group)
-    found = {}
+    committed_offsets = {}
     for topic in group.topics:
         for partition in topic.partitions:
             check(partition)
             if partition.committed_offset >= 0:
                 epoch = partition.committed_leader_epoch
                 topic_partition = TopicPartition(topic.name, partition.partition_index)
-                found[topic_partition] = CommittedOffset(
+                committed_offsets[topic_partition] = CommittedOffset(
                     partition.committed_offset, None if epoch < 0 else epoch
                 )
-    return found
+    return committed_offsets
 
 
 async def progress(
@@ -273,17 +273,19 @@ async def progress(
         ApiError: GROUP_ID_NOT_FOUND, or an error in one of the partitions.
     """
     group = await describe(client, name)
-    offset_of = await fetch_offsets(client, name)
-    if group.state == DEAD and not offset_of:  # Brokers before Kafka 4.0 describe every group.
+    committed_offsets = await fetch_offsets(client, name)
+    if (
+        group.state == DEAD and not committed_offsets
+    ):  # Brokers before Kafka 4.0 describe every group.
         raise error_of(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {name} not found.")
     owners = {partition: member for member in group.members for partition in member.partitions}
-    partitions = sorted({*offset_of, *owners})
-    existing = await _existing(client, partitions)
+    partitions = sorted({*committed_offsets, *owners})
+    existing = await _existing_partitions(client, partitions)
     starts = await offsets.find(client, existing, Timestamp.EARLIEST, waits=waits)
     ends = await offsets.find(client, existing, Timestamp.LATEST, waits=waits)
     positions = []
     for partition in partitions:
-        offset, epoch = offset_of.get(partition, (None, None))
+        offset, epoch = committed_offsets.get(partition, (None, None))
         position = Position(
             *partition,
             offset,
@@ -296,7 +298,7 @@ async def progress(
     return group, positions
 
 
-async def _existing(
+async def _existing_partitions(
     client: KafkaClient, partitions: Collection[TopicPartition]
 ) -> set[TopicPartition]:
     """Return those of these partitions that exist. The leader of a classic group can assign
@@ -319,17 +321,17 @@ async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
     partitions with a committed offset. Raises the errors of `progress`."""
     group, positions = await progress(client, name)
     topics = [topic for topic in (await client.metadata()).topics if not topic.is_internal]
-    wanted = topics_to_read(
+    topic_names = topics_to_read(
         group,
         committed={position.topic for position in positions if position.committed is not None},
         existing={str(topic.name) for topic in topics},
     )
-    others = by_partition(topic for topic in topics if topic.name in wanted).keys() - {
-        (position.topic, position.partition) for position in positions
-    }
-    starts = await offsets.find(client, others, Timestamp.EARLIEST)
-    ends = await offsets.find(client, others, Timestamp.LATEST)
-    unread = sum(ends[partition] - starts[partition] for partition in others)
+    uncommitted_partitions = by_partition(
+        topic for topic in topics if topic.name in topic_names
+    ).keys() - {(position.topic, position.partition) for position in positions}
+    starts = await offsets.find(client, uncommitted_partitions, Timestamp.EARLIEST)
+    ends = await offsets.find(client, uncommitted_partitions, Timestamp.LATEST)
+    unread = sum(ends[partition] - starts[partition] for partition in uncommitted_partitions)
     for position in positions:
         unread += 0 if await _has_only_markers(client, position) else position.unread
     return group, unread
@@ -338,11 +340,11 @@ async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
 async def _has_only_markers(client: KafkaClient, position: Position) -> bool:
     """Whether only transaction markers follow a committed offset. Most consumers never commit past
     such a marker, because they never see it."""
-    if position.committed is None or not 0 < position.unread <= MARKERS_MAX:
+    if position.committed is None or not 0 < position.unread <= MARKER_LAG_MAX:
         return False
     start = {position.partition: position.committed}
-    found, ends = await records.read(client, position.topic, start, 1)
-    return not found and ends[position.partition] >= (position.end or 0)
+    visible_records, ends = await records.read(client, position.topic, start, 1)
+    return not visible_records and ends[position.partition] >= (position.end or 0)
 
 
 def topics_to_read(group: Group, *, committed: set[str], existing: set[str]) -> set[str]:
@@ -367,7 +369,7 @@ def topics_to_read(group: Group, *, committed: set[str], existing: set[str]) -> 
     return names & existing
 
 
-async def commit(client: KafkaClient, name: str, to: Mapping[TopicPartition, int]) -> None:
+async def commit(client: KafkaClient, name: str, new_offsets: Mapping[TopicPartition, int]) -> None:
     """Commit these offsets for a group, which must have no members. It need not exist."""
     topics = [
         OffsetCommitRequestTopic(
@@ -375,17 +377,17 @@ async def commit(client: KafkaClient, name: str, to: Mapping[TopicPartition, int
             partitions=[
                 OffsetCommitRequestPartition(
                     partition_index=partition,
-                    committed_offset=to[TopicPartition(topic, partition)],
+                    committed_offset=new_offsets[TopicPartition(topic, partition)],
                     committed_metadata="",
                 )
                 for partition in partitions
             ],
         )
-        for topic, partitions in by_topic(to).items()
+        for topic, partitions in by_topic(new_offsets).items()
     ]
     if topics:
         request = OffsetCommitRequest(group_id=name, topics=topics)
-        await _send(client, name, request, _worst_partition)
+        await _send(client, name, request, _first_failed_partition)
 
 
 async def delete(client: KafkaClient, name: str) -> None:
@@ -408,8 +410,10 @@ async def delete_offsets(
     request = OffsetDeleteRequest(group_id=name, topics=topics)
     result = await _send(client, name, request, lambda response: response)
     return {
-        partition: error_of(part.error_code) if part.error_code else None
-        for partition, part in by_partition(result.topics).items()
+        partition: error_of(partition_response.error_code)
+        if partition_response.error_code
+        else None
+        for partition, partition_response in by_partition(result.topics).items()
     }
 
 
@@ -417,12 +421,12 @@ async def _send(
     client: KafkaClient,
     name: str,
     request: Request[Response],
-    result: Callable[[Response], ResultT],
+    result_of: Callable[[Response], ResultT],
 ) -> ResultT:
     """Send a request to the group's coordinator (see `KafkaClient.send_to_coordinator`)."""
-    kind = CoordinatorType.GROUP
+    coordinator_type = CoordinatorType.GROUP
     return await client.send_to_coordinator(
-        kind, name, request, result, version_max=VERSION_WITH_NAMES
+        coordinator_type, name, request, result_of, version_max=LAST_VERSION_WITH_TOPIC_NAMES
     )
 
 
@@ -433,7 +437,7 @@ def _offsets_of_group(
     return response.groups[0] if response.groups else response
 
 
-def _worst_partition(response: OffsetCommitResponse) -> Result:
+def _first_failed_partition(response: OffsetCommitResponse) -> Result:
     """Return a partition with an error, if there is one."""
     results = list(by_partition(response.topics).values())
     return next((result for result in results if result.error_code), results[0])

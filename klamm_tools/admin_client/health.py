@@ -131,18 +131,18 @@ def assess(
             while dead brokers are not being removed from the ISRs.
         topics: Some or all of its topics. They matter only if `has_fragile_topics`.
     """
-    metadata = _metadata(quorum)
+    metadata = _assess_metadata(quorum)
     unresponsive: tuple[str, ...] = ()
     stuck: tuple[str, ...] = ()
     if cluster is not None and metadata.handles_failures:
-        writes = _writes(cluster)
+        writes = _assess_writes(cluster)
         unresponsive = _broker_names(unresponsive_brokers(quorum, cluster))
         leaders = {broker.broker_id for broker in cluster.brokers if broker.leader_count}
         stuck = _broker_names(stuck_brokers(quorum, cluster) & leaders)
         # The ISRs still include those brokers, so they can prove an outage, but not its absence.
         if not (unresponsive or stuck) or writes.answer is not Answer.YES:
             writes = replace(writes, unresponsive=unresponsive, stuck=stuck)
-            return Health(metadata, writes, _tolerance(quorum, cluster, writes, topics))
+            return Health(metadata, writes, _assess_tolerance(quorum, cluster, writes, topics))
     writes = Writes(
         answer=Answer.UNKNOWN, severity=Severity.UNKNOWN, unresponsive=unresponsive, stuck=stuck
     )
@@ -182,7 +182,7 @@ def broker_state(broker: "Broker") -> str:
     return BrokerState.Name(broker.state).removeprefix("BROKER_STATE_").lower()
 
 
-def _metadata(quorum: QuorumStatus) -> Metadata:
+def _assess_metadata(quorum: QuorumStatus) -> Metadata:
     if quorum.state is QuorumState.LEADER:
         failing = quorum.failing_tasks
         severity = Severity.WARNING if failing else Severity.OK
@@ -201,7 +201,7 @@ def _metadata(quorum: QuorumStatus) -> Metadata:
     )
 
 
-def _writes(cluster: "DescribeClusterResponse") -> Writes:
+def _assess_writes(cluster: "DescribeClusterResponse") -> Writes:
     partitions = PartitionStates(
         total=cluster.partition_count,
         rejecting=cluster.offline_partition_count + cluster.under_min_isr_partition_count,
@@ -223,7 +223,7 @@ def _writes(cluster: "DescribeClusterResponse") -> Writes:
     )
 
 
-def _tolerance(
+def _assess_tolerance(
     quorum: QuorumStatus,
     cluster: "DescribeClusterResponse",
     writes: Writes,

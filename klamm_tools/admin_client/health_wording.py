@@ -26,19 +26,19 @@ def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
         "metadata": {
             "question": "Can metadata change?",
             "headline": health.metadata.answer.capitalize(),
-            "detail": " ".join(_metadata(health.metadata, quorum)),
+            "detail": " ".join(_metadata_sentences(health.metadata, quorum)),
             **asdict(health.metadata),
         },
         "writes": {
             "question": "Can records be written?",
             "headline": health.writes.answer.capitalize(),
-            "detail": " ".join(_writes(health.writes, health.metadata)),
+            "detail": " ".join(_writes_sentences(health.writes, health.metadata)),
             **asdict(health.writes),
         },
         "tolerance": {
             "question": "Can it survive more failures?",
-            "headline": _spare_nodes(health),
-            "detail": " ".join(_tolerance(health)),
+            "headline": _tolerance_headline(health),
+            "detail": " ".join(_tolerance_sentences(health)),
             **asdict(health.tolerance),
         },
     }
@@ -57,13 +57,13 @@ def imbalance(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[
     else:
         outlook = "By default, leadership is rebalanced every 5 minutes. To do that sooner"
     note = (
-        f"{_have(cluster.non_preferred_leader_count)} a leader other than the preferred replica. "
-        f"{outlook}, see `kafka-leader-election --help`."
+        f"{_partitions_have(cluster.non_preferred_leader_count)} a leader other than the "
+        f"preferred replica. {outlook}, see `kafka-leader-election --help`."
     )
     return [note]
 
 
-def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
+def _metadata_sentences(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
     if quorum.leader is not None:
         yield f"The active controller is {quorum.leader.name}, in epoch {quorum.epoch}."
     elif quorum.state is QuorumState.NO_RESPONSE:
@@ -81,20 +81,20 @@ def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
         yield f"But its periodic {subject.format(join_names(failing))} failing."
         yield f"Its log has the error; to repair the cause, see {REPAIR_GUIDE}."
     if not 0 < metadata.voters_needed < len(metadata.bring_back):
-        yield from _bring_back(metadata.bring_back)
+        yield from _bring_back_sentences(metadata.bring_back)
     elif metadata.voters_needed == 1:
         yield f"Bring back {' or '.join(metadata.bring_back)}."
     else:
         yield f"Bring back {metadata.voters_needed} of {join_names(metadata.bring_back)}."
 
 
-def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
+def _writes_sentences(writes: Writes, metadata: Metadata) -> Iterator[str]:
     partitions = writes.partitions
     if partitions is None and (writes.unresponsive or writes.stuck):
         if writes.unresponsive:
-            yield _unresponsive(writes.unresponsive)
+            yield _unresponsive_sentence(writes.unresponsive)
             yield "Writes may stall until then."
-        yield from _stuck(writes.stuck)
+        yield from _stuck_sentences(writes.stuck)
         return
     if partitions is None and metadata.handles_failures:
         yield "The active controller has not described the partitions."
@@ -103,28 +103,29 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     elif partitions is None:
         yield "Writes may continue if the brokers are running, but no controller can confirm that."
     elif partitions.rejecting:
-        affected = _share(partitions.rejecting, partitions.total)
+        affected = _format_fraction(partitions.rejecting, partitions.total)
         yield f"Writes with acks=all are expected to fail on {affected}:"
         causes = {
             "no leader": partitions.offline,
             "too few in-sync replicas": partitions.under_min_isr,
         }
-        found = [
+        clauses = [
             f"{count} {'has' if count == 1 else 'have'} {cause}"
             for cause, count in causes.items()
             if count
         ]
-        yield f"{', and '.join(found)}."
+        yield f"{', and '.join(clauses)}."
     elif writes.answer is Answer.NO:
         yield "No broker is active."
     elif not partitions.total:
         yield "There are no topics yet."
     else:
-        yield f"Writes with acks=all should work on {_share(partitions.total, partitions.total)}."
+        all_partitions = _format_fraction(partitions.total, partitions.total)
+        yield f"Writes with acks=all should work on {all_partitions}."
     if writes.unresponsive:
-        yield _unresponsive(writes.unresponsive)
-    yield from _stuck(writes.stuck)
-    yield from _bring_back(writes.bring_back)
+        yield _unresponsive_sentence(writes.unresponsive)
+    yield from _stuck_sentences(writes.stuck)
+    yield from _bring_back_sentences(writes.bring_back)
     if partitions is not None and partitions.offline:
         yield "See `klamm topics describe --unavailable-partitions`."
     elif writes.out_of_sync:
@@ -132,14 +133,14 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
         yield f"Replicas on {lagging} have yet to catch up."
 
 
-def _unresponsive(names: Sequence[str]) -> str:
+def _unresponsive_sentence(names: Sequence[str]) -> str:
     subject = join_names(names, at_most=NAMES_MAX)
     if len(names) == 1:
         return f"{subject} has stopped responding, and will be fenced unless it returns."
     return f"{subject} have stopped responding, and will be fenced unless they return."
 
 
-def _stuck(names: Sequence[str]) -> Iterator[str]:
+def _stuck_sentences(names: Sequence[str]) -> Iterator[str]:
     if not names:
         return
     subject = f"The metadata of {join_names(names, at_most=NAMES_MAX)} is stuck"
@@ -151,7 +152,7 @@ def _stuck(names: Sequence[str]) -> Iterator[str]:
         yield "Look for the reason in their logs."
 
 
-def _spare_nodes(health: Health) -> str:
+def _tolerance_headline(health: Health) -> str:
     tolerance = health.tolerance
     if health.writes.answer is Answer.NO:
         return "No"
@@ -164,7 +165,7 @@ def _spare_nodes(health: Health) -> str:
     return f"Yes: {spare}" if all(counts.values()) else f"It can lose only {spare}"
 
 
-def _tolerance(health: Health) -> Iterator[str]:
+def _tolerance_sentences(health: Health) -> Iterator[str]:
     partitions = health.writes.partitions
     if health.metadata.answer is Answer.NO:
         yield "Without an active controller, a broker that fails is not replaced."
@@ -175,31 +176,31 @@ def _tolerance(health: Health) -> Iterator[str]:
     if health.tolerance.controllers is None:
         yield "How many controllers may fail is unknown."
     if partitions.at_min_isr:
-        yield f"{_have(partitions.at_min_isr)} no in-sync replica to spare."
+        yield f"{_partitions_have(partitions.at_min_isr)} no in-sync replica to spare."
     elif partitions.under_replicated and not partitions.rejecting:
-        yield f"{_have(partitions.under_replicated)} replicas that are out of sync."
+        yield f"{_partitions_have(partitions.under_replicated)} replicas that are out of sync."
     if partitions.total and not partitions.under_replicated and not partitions.rejecting:
         yield "All replicas are in sync."
     if fragile := health.tolerance.fragile_topics:
         names = join_names(fragile, at_most=TOPIC_NAMES_MAX)
         verb = "has" if len(fragile) == 1 else "have"
         yield f"But {names} {verb} no more replicas than min.insync.replicas."
-    yield from _bring_back(health.tolerance.bring_back)
+    yield from _bring_back_sentences(health.tolerance.bring_back)
     for voter_id in health.tolerance.displaced_voters:
         yield f"Another controller has taken over the address of voter {voter_id}."
         yield f"Unless that voter has moved, run `klamm quorum remove --id {voter_id}`."
 
 
-def _bring_back(names: Sequence[str]) -> Iterator[str]:
+def _bring_back_sentences(names: Sequence[str]) -> Iterator[str]:
     if names:
         yield f"Bring back {join_names(names, at_most=NAMES_MAX)}."
 
 
-def _have(partition_count: int) -> str:
+def _partitions_have(partition_count: int) -> str:
     return "1 partition has" if partition_count == 1 else f"{partition_count} partitions have"
 
 
-def _share(count: int, total: int) -> str:
+def _format_fraction(count: int, total: int) -> str:
     if count < total:
         return f"{count} of {total} partitions"
     return "the only partition" if total == 1 else f"all {total} partitions"

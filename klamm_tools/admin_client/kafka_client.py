@@ -8,8 +8,8 @@ client.send_to_leaders      the leader of each partition
 client.send_to_coordinator  the coordinator of a group or a transactional id
 
 A paused broker accepts connections but never responds. Every method except `send` therefore gives
-up on a new connection after CONNECT_S, and tries the next bootstrap server or whichever broker the
-latest metadata names.
+up on a new connection after CONNECT_TIMEOUT_S, and tries the next bootstrap server or whichever
+broker the latest metadata names.
 """
 
 import asyncio
@@ -64,11 +64,11 @@ CLIENT_ID = "klamm-cli"
 RETRY_PAUSE_S = 0.05
 """The pause before a retry, and between two attempts to connect."""
 
-CONNECT_S = 0.5
+CONNECT_TIMEOUT_S = 0.5
 """How long a broker has to respond on a new connection, if another broker could take its place. The
 limit grows by half each time it is exceeded, so that even a slow broker is eventually reached."""
 
-EXPLAIN_S = 1.0
+DIAGNOSIS_TIMEOUT_S = 1.0
 """How long to spend, after a timeout, asking whether the quorum has lost its majority."""
 
 DESCRIBE_QUORUM = DescribeQuorumRequest(
@@ -121,7 +121,7 @@ class Coordinator(NamedTuple):
 
 _SEE_STATUS = ". Run `klamm status` to see what is wrong."
 
-_QUERIES = (
+_READ_ONLY_API_PREFIXES = (
     "DESCRIBE_",
     "CONSUMER_GROUP_DESCRIBE",
     "SHARE_GROUP_DESCRIBE",
@@ -144,7 +144,7 @@ _RETRIABLE = frozenset(
     }
 )
 
-_LEADER_CHANGES = frozenset(
+_LEADER_CHANGE_ERRORS = frozenset(
     {
         ErrorCode.LEADER_NOT_AVAILABLE,
         ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -170,12 +170,14 @@ class KafkaClient:
         security: LinkSecurity,
         work: Callable[[Self], Awaitable[T]],
         *,
-        on_refusal: Callable[[str], None] | None = None,
+        on_unreachable: Callable[[str], None] | None = None,
         identity: Identity | None = None,
     ) -> T:
         """As `call`, without a running event loop."""
         return lookups.run(
-            cls.call(servers, timeout_s, security, work, on_refusal=on_refusal, identity=identity)
+            cls.call(
+                servers, timeout_s, security, work, on_unreachable=on_unreachable, identity=identity
+            )
         )
 
     @classmethod
@@ -187,7 +189,7 @@ class KafkaClient:
         work: Callable[[Self], Awaitable[T]],
         *,
         client_id: str = CLIENT_ID,
-        on_refusal: Callable[[str], None] | None = None,
+        on_unreachable: Callable[[str], None] | None = None,
         identity: Identity | None = None,
     ) -> T:
         """Call `work` with a client of these brokers.
@@ -198,8 +200,8 @@ class KafkaClient:
             security: How to connect.
             work: Sends the requests.
             client_id: The client id that the brokers see.
-            on_refusal: If given, wait for the brokers when none can be reached, and call this once
-                with the reason. Otherwise fail.
+            on_unreachable: If given, wait for the brokers when none can be reached, and call this
+                once with the reason. Otherwise fail.
             identity: Use only this cluster's brokers. Any ids that it lacks are learned from the
                 first of the `servers` to respond. With None, brokers are not checked.
 
@@ -216,14 +218,14 @@ class KafkaClient:
             timeout_s,
             security,
             client_id=client_id,
-            on_refusal=on_refusal,
+            on_unreachable=on_unreachable,
             identity=identity,
         )
         try:
             async with asyncio.timeout(timeout_s):
                 return await work(client)
         except TimeoutError as error:
-            why = await client._explained(str(client._timed_out()))
+            why = await client._with_quorum_diagnosis(str(client._timeout_error()))
             raise client.outcome(UnreachableError(why)) from error
         except (UnreachableError, WrongClusterError) as error:
             raise client.outcome(error) from error.__cause__
@@ -237,7 +239,7 @@ class KafkaClient:
         security: LinkSecurity = PLAIN_TEXT,
         *,
         client_id: str = CLIENT_ID,
-        on_refusal: Callable[[str], None] | None = None,
+        on_unreachable: Callable[[str], None] | None = None,
         identity: Identity | None = None,
     ) -> None:
         self._servers = bootstrap_addresses(servers)
@@ -245,16 +247,16 @@ class KafkaClient:
         self._timeout_ms = round(timeout_s * 1_000)
         self._security = security
         self._client_id = client_id
-        self._on_refusal = on_refusal
+        self._on_unreachable = on_unreachable
         self._checks_brokers = identity is not None
         self.identity = ANY_CLUSTER if identity is None else identity
         """The cluster's identity, as far as it is known."""
-        self.obstacle = ""
+        self.retry_reason = ""
         """Why the last request has to be retried."""
         self._coordinators: dict[tuple[CoordinatorType, str], Coordinator] = {}
         self._has_sent_change = False
-        self._connect_s: dict[Address, float] = {}
-        """The limit for the next connection to each broker that has exceeded CONNECT_S."""
+        self._connect_timeouts_s: dict[Address, float] = {}
+        """The limit for the next connection to each broker that has exceeded CONNECT_TIMEOUT_S."""
         self._links: dict[Address, KafkaLink] = {}
         self._versions: dict[Address, Mapping[int, int]] = {}
         """The highest version of each API that a broker supports."""
@@ -274,7 +276,7 @@ class KafkaClient:
         request: Request[Response],
         *,
         version_max: int = VERSION_MAX,
-        replaceable: bool = False,
+        fail_fast: bool = False,
     ) -> Response:
         """Send a request to one broker, in the highest version that both sides support.
 
@@ -282,7 +284,7 @@ class KafkaClient:
             address: The broker.
             request: The request.
             version_max: The highest version of the request that may be used.
-            replaceable: Give up soon if a new connection gets no response; see CONNECT_S.
+            fail_fast: Give up soon if a new connection gets no response; see CONNECT_TIMEOUT_S.
 
         Raises:
             UnreachableError: It does not respond.
@@ -291,30 +293,32 @@ class KafkaClient:
             ApiError: It does not support this API, or refuses the user.
         """
         key = request.api_key
-        link = self._links.get(address) or await self._connect(address, replaceable=replaceable)
+        link = self._links.get(address) or await self._connect(address, fail_fast=fail_fast)
         version = min(key.max_version, self._versions[address].get(key, -1), version_max)
         if version not in key.versions:
             raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
-                f"The broker at {_text(address)} does not support {key.title}",
+                f"The broker at {_address_text(address)} does not support {key.title}",
             )
-        is_change = not (key.name.startswith(_QUERIES) or getattr(request, "validate_only", False))
+        is_change = not (
+            key.name.startswith(_READ_ONLY_API_PREFIXES) or getattr(request, "validate_only", False)
+        )
         self._has_sent_change |= is_change
         try:
             response = await link.send(version, request, self._timeout_ms)
         except OSError as error:
             del self._links[address]
-            why = f"The broker at {_text(address)} is not responding: {error}"
+            why = f"The broker at {_address_text(address)} is not responding: {error}"
             if is_change:
                 if isinstance(error.__cause__, TimeoutError):
-                    why = await self._explained(why)
+                    why = await self._with_quorum_diagnosis(why)
                 raise CommitUnknownError(why) from error
             raise UnreachableError(why + _SEE_STATUS) from error
         if is_change:
             try:
                 _check_outcome_known(response)
             except CommitUnknownError as error:
-                raise CommitUnknownError(await self._explained(str(error))) from None
+                raise CommitUnknownError(await self._with_quorum_diagnosis(str(error))) from None
         return response
 
     async def any(self, request: Request[Response]) -> Response:
@@ -322,24 +326,24 @@ class KafkaClient:
         already connected. Raises the errors of `send`."""
         began_s = time.monotonic()
         while True:
-            refusals: dict[Address, KlammError] = {}
+            errors: dict[Address, KlammError] = {}
             for address in sorted(self._servers, key=lambda server: server not in self._links):
                 try:
-                    return await self.send(address, request, replaceable=True)
+                    return await self.send(address, request, fail_fast=True)
                 except (UnreachableError, WrongClusterError) as error:
-                    refusals[address] = error
-            self.obstacle = self._summarize(refusals)
-            if not any(isinstance(error, _SlowBrokerError) for error in refusals.values()):
-                for refusal in refusals.values():
-                    if isinstance(refusal, WrongClusterError):
-                        raise refusal
-                *_, last = refusals.values()
+                    errors[address] = error
+            self.retry_reason = self._summarize(errors)
+            if not any(isinstance(error, _SlowBrokerError) for error in errors.values()):
+                for server_error in errors.values():
+                    if isinstance(server_error, WrongClusterError):
+                        raise server_error
+                *_, last = errors.values()
                 cause = last.__cause__
-                if self._on_refusal is None or isinstance(cause, ssl.SSLCertVerificationError):
-                    raise UnreachableError(self.obstacle + _SEE_STATUS) from cause
+                if self._on_unreachable is None or isinstance(cause, ssl.SSLCertVerificationError):
+                    raise UnreachableError(self.retry_reason + _SEE_STATUS) from cause
                 if not self._links:
-                    self._on_refusal(str(last))
-                self._on_refusal = _ignore
+                    self._on_unreachable(str(last))
+                self._on_unreachable = _ignore
             await self._wait_to_retry(began_s)
 
     async def send_to_all(self, request: Callable[[int], Request[Response]]) -> dict[int, Response]:
@@ -354,11 +358,11 @@ class KafkaClient:
             brokers = await self.brokers()
             try:
                 return {
-                    broker_id: await self.send(address, request(broker_id), replaceable=True)
+                    broker_id: await self.send(address, request(broker_id), fail_fast=True)
                     for broker_id, address in brokers.items()
                 }
             except UnreachableError as error:
-                self.obstacle = str(error)
+                self.retry_reason = str(error)
             await self._wait_to_retry(began_s)
 
     async def brokers(self) -> dict[int, Address]:
@@ -370,8 +374,8 @@ class KafkaClient:
     async def metadata(self, topics: Iterable[str] | None = None) -> MetadataResponse:
         """Return the brokers, and either these topics or all of them. Raises the errors of
         `any`."""
-        named = None if topics is None else [MetadataRequestTopic(name=name) for name in topics]
-        request = MetadataRequest(topics=named, allow_auto_topic_creation=False)
+        requested = None if topics is None else [MetadataRequestTopic(name=name) for name in topics]
+        request = MetadataRequest(topics=requested, allow_auto_topic_creation=False)
         return await self.any(request)
 
     async def partitions(self, *topics: str) -> list[TopicPartition]:
@@ -403,33 +407,33 @@ class KafkaClient:
 
         Raises the errors of `any`, and ApiError if a topic or partition does not exist.
         """
-        found: dict[TopicPartition, PartitionT] = {}
-        left = set(partitions)
+        results: dict[TopicPartition, PartitionT] = {}
+        remaining = set(partitions)
         began_s = time.monotonic()
-        while left:
+        while remaining:
             is_slow = False
-            for address, topics in (await self._by_leader(left)).items():
+            for address, topics in (await self._by_leader(remaining)).items():
                 try:
                     response = await self.send(
-                        address, request(topics), version_max=version_max, replaceable=True
+                        address, request(topics), version_max=version_max, fail_fast=True
                     )
                 except UnreachableError as error:  # There will be another leader.
-                    self.obstacle = str(error)
+                    self.retry_reason = str(error)
                     is_slow |= isinstance(error, _SlowBrokerError)
                     continue
-                found |= {
+                results |= {
                     partition: result
                     for partition, result in results_of(response).items()
-                    if result.error_code not in _LEADER_CHANGES
+                    if result.error_code not in _LEADER_CHANGE_ERRORS
                 }
-            left -= found.keys()
+            remaining -= results.keys()
             if not waits and not is_slow:
                 break
-            if left:
-                topic, partition = min(left)
-                self.obstacle = self.obstacle or f"{topic}-{partition} has no leader"
+            if remaining:
+                topic, partition = min(remaining)
+                self.retry_reason = self.retry_reason or f"{topic}-{partition} has no leader"
                 await self._wait_to_retry(began_s)
-        return found
+        return results
 
     async def _by_leader(self, partitions: Collection[TopicPartition]) -> dict[Address, Topics]:
         """The partitions of each leader. Those without a leader are omitted."""
@@ -443,12 +447,12 @@ class KafkaClient:
         ):
             why = f'The partitions "{missing}" do not exist'
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
-        led: dict[int, list[TopicPartition]] = {}
+        partitions_by_leader: dict[int, list[TopicPartition]] = {}
         for partition in partitions:
-            led.setdefault(described[partition].leader_id, []).append(partition)
+            partitions_by_leader.setdefault(described[partition].leader_id, []).append(partition)
         return {
-            addresses[leader]: by_topic(partitions)
-            for leader, partitions in led.items()
+            addresses[leader]: by_topic(led_partitions)
+            for leader, led_partitions in partitions_by_leader.items()
             if leader in addresses
         }
 
@@ -459,17 +463,17 @@ class KafkaClient:
         """
         if (kind, name) in self._coordinators:
             return self._coordinators[kind, name]
-        find = FindCoordinatorRequest(key=name, key_type=kind, coordinator_keys=[name])
+        request = FindCoordinatorRequest(key=name, key_type=kind, coordinator_keys=[name])
         began_s = time.monotonic()
         while True:
-            response = await self.any(find)
+            response = await self.any(request)
             result = response.coordinators[0] if response.coordinators else response
             if result.error_code not in _RETRIABLE:
                 check(result)
-                found = Coordinator(result.node_id, result.host, result.port)
-                self._coordinators[kind, name] = found
-                return found
-            self.obstacle = f"{name} has no coordinator ({ErrorCode(result.error_code).name})"
+                coordinator = Coordinator(result.node_id, result.host, result.port)
+                self._coordinators[kind, name] = coordinator
+                return coordinator
+            self.retry_reason = f"{name} has no coordinator ({ErrorCode(result.error_code).name})"
             await self._wait_to_retry(began_s)
 
     async def send_to_coordinator(
@@ -477,7 +481,7 @@ class KafkaClient:
         kind: CoordinatorType,
         name: str,
         request: Request[Response],
-        result: Callable[[Response], ResultT],
+        result_of: Callable[[Response], ResultT],
         *,
         version_max: int = VERSION_MAX,
     ) -> ResultT:
@@ -488,7 +492,7 @@ class KafkaClient:
             kind: The kind of coordinator.
             name: The group id or transactional id.
             request: The request.
-            result: Finds the part of the response that has the error code. That part is returned.
+            result_of: Finds the part of the response that has the error code, which is returned.
             version_max: The highest version of the request that may be used.
 
         Raises the errors of `any`, and ApiError if the response has an error code.
@@ -498,17 +502,17 @@ class KafkaClient:
             _, host, port = await self.coordinator(kind, name)
             try:
                 response = await self.send(
-                    (host, port), request, version_max=version_max, replaceable=True
+                    (host, port), request, version_max=version_max, fail_fast=True
                 )
             except UnreachableError as error:  # There will be another coordinator.
-                self.obstacle = str(error)
+                self.retry_reason = str(error)
             else:
-                part = result(response)
-                if part.error_code not in _RETRIABLE:
-                    check(part)
-                    return part
-                code = ErrorCode(part.error_code).name
-                self.obstacle = f"the coordinator for {name} is not ready ({code})"
+                result = result_of(response)
+                if result.error_code not in _RETRIABLE:
+                    check(result)
+                    return result
+                code = ErrorCode(result.error_code).name
+                self.retry_reason = f"the coordinator for {name} is not ready ({code})"
             del self._coordinators[kind, name]
             await self._wait_to_retry(began_s)
 
@@ -519,16 +523,18 @@ class KafkaClient:
             UnreachableError: The timeout has passed.
         """
         if time.monotonic() - began_s >= self._timeout_s:
-            raise self._timed_out()
+            raise self._timeout_error()
         await asyncio.sleep(RETRY_PAUSE_S)
 
-    def _summarize(self, refusals: Mapping[Address, KlammError]) -> str:
+    def _summarize(self, errors: Mapping[Address, KlammError]) -> str:
         """Explain why no bootstrap server can be used, mentioning each network error only once."""
         by_reason: dict[str, list[str]] = {}
         clauses = []
-        for address, error in refusals.items():
-            if len(refusals) > 1 and isinstance(error.__cause__, OSError):
-                by_reason.setdefault(self._reason(error.__cause__), []).append(_text(address))
+        for address, error in errors.items():
+            if len(errors) > 1 and isinstance(error.__cause__, OSError):
+                by_reason.setdefault(self._reason(error.__cause__), []).append(
+                    _address_text(address)
+                )
             else:
                 clauses.append(str(error).removesuffix(_SEE_STATUS))
         if by_reason:
@@ -552,27 +558,29 @@ class KafkaClient:
             reason += "; if it requires TLS, pass --command-config FILE"
         return reason
 
-    def _timed_out(self) -> UnreachableError:
+    def _timeout_error(self) -> UnreachableError:
         why = f"No response within {self._timeout_s:g} s"
-        if self.obstacle:
-            why += f": {self.obstacle.removesuffix(_SEE_STATUS)}"
+        if self.retry_reason:
+            why += f": {self.retry_reason.removesuffix(_SEE_STATUS)}"
         return UnreachableError(why + _SEE_STATUS)
 
-    async def _explained(self, why: str) -> str:
+    async def _with_quorum_diagnosis(self, why: str) -> str:
         """Build a timeout's message, with advice if the quorum has lost its majority."""
         # Use new connections, because brokers respond in order and the request may still be
         # waiting.
         servers = ",".join(format_address(*server) for server in self._servers)
-        other = KafkaClient(servers, EXPLAIN_S, self._security, client_id=self._client_id)
-        with closing(other), suppress(KlammError, TimeoutError):
-            async with asyncio.timeout(EXPLAIN_S):
-                reason = (await other.any(DESCRIBE_QUORUM)).error_message
+        client = KafkaClient(
+            servers, DIAGNOSIS_TIMEOUT_S, self._security, client_id=self._client_id
+        )
+        with closing(client), suppress(KlammError, TimeoutError):
+            async with asyncio.timeout(DIAGNOSIS_TIMEOUT_S):
+                reason = (await client.any(DESCRIBE_QUORUM)).error_message
             if TimeoutCause.NO_MAJORITY in timeout_causes(reason):
                 return f"{why.removesuffix(_SEE_STATUS)}; {reason}"
         return why
 
-    async def _connect(self, address: Address, *, replaceable: bool) -> KafkaLink:
-        limit_s = self._connect_s.get(address, CONNECT_S) if replaceable else None
+    async def _connect(self, address: Address, *, fail_fast: bool) -> KafkaLink:
+        limit_s = self._connect_timeouts_s.get(address, CONNECT_TIMEOUT_S) if fail_fast else None
         try:
             async with asyncio.timeout(limit_s):
                 link = await KafkaLink.connect(
@@ -588,13 +596,15 @@ class KafkaClient:
                     link.close()
                     raise
         except TimeoutError as error:
-            self._connect_s[address] = 1.5 * (limit_s or CONNECT_S)
-            raise _SlowBrokerError(f"The broker at {_text(address)} is not responding") from error
+            self._connect_timeouts_s[address] = 1.5 * (limit_s or CONNECT_TIMEOUT_S)
+            raise _SlowBrokerError(
+                f"The broker at {_address_text(address)} is not responding"
+            ) from error
         except PermissionError as error:
-            why = f"{_text(address)}: {str(error).rstrip('.')}"
+            why = f"{_address_text(address)}: {str(error).rstrip('.')}"
             raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
         except OSError as error:
-            why = f"The broker at {_text(address)} is not responding: {self._reason(error)}"
+            why = f"The broker at {_address_text(address)} is not responding: {self._reason(error)}"
             raise UnreachableError(why + _SEE_STATUS) from error
         self._links[address] = link
         self._versions[address] = versions
@@ -612,15 +622,15 @@ class KafkaClient:
         response = await link.send(0, request, self._timeout_ms)
         check(response)
         uid = "" if response.cluster_uid == ZERO_UUID else format_uuid(response.cluster_uid)
-        shown = Identity(response.cluster_id, uid)
-        if not self.identity.matches(shown):
+        identity = Identity(response.cluster_id, uid)
+        if not self.identity.matches(identity):
             raise WrongClusterError(
-                f"From here, the broker's address {_text(address)} leads to another cluster: to "
-                f"{shown}, not to {self.identity}. Stop the other cluster and forward this port, "
-                "or correct advertised.listeners."
+                f"From here, the broker's address {_address_text(address)} leads to another "
+                f"cluster: to {identity}, not to {self.identity}. Stop the other cluster and "
+                "forward this port, or correct advertised.listeners."
             )
         if address in self._servers:
-            self.identity = self.identity.completed_by(shown)
+            self.identity = self.identity.completed_by(identity)
 
 
 def by_topic(partitions: Iterable[TopicPartition]) -> Topics:
@@ -673,9 +683,9 @@ def _check_outcome_known(part: object) -> None:
         _check_outcome_known([getattr(part, field.name) for field in fields(part)])
 
 
-def _text(address: Address) -> str:
+def _address_text(address: Address) -> str:
     return f"{address[0]}:{address[1]}"
 
 
 def _ignore(_reason: str) -> None:
-    """Replaces `on_refusal` after its first call."""
+    """Replaces `on_unreachable` after its first call."""

@@ -126,7 +126,7 @@ def producer_settings(entries: Iterable[ConfigEntry], warn: Warn) -> dict[str, A
     Raises:
         StartError: A value is invalid, or a certificate cannot be read.
     """
-    properties, security = _split(entries, warn)
+    properties, security = _split_security(entries, warn)
     return {**producer_settings_of(properties, warn), **security}
 
 
@@ -136,23 +136,25 @@ def producer_settings_of(properties: Mapping[str, str], warn: Warn | None = None
     Raises:
         StartError.
     """
-    every = {**_PRODUCER_DEFAULTS, **properties}
-    is_idempotent = every.get("acks", "all") in ("all", "-1") and every.get("retries") != "0"
-    every.setdefault("enable.idempotence", str(is_idempotent).lower())
-    every["buffer.memory"] = str(_number(every, "buffer.memory") // BYTES_PER_KB)
-    every.setdefault("socket.timeout.ms", every["request.timeout.ms"])
+    settings = {**_PRODUCER_DEFAULTS, **properties}
+    is_idempotent = settings.get("acks", "all") in ("all", "-1") and settings.get("retries") != "0"
+    settings.setdefault("enable.idempotence", str(is_idempotent).lower())
+    settings["buffer.memory"] = str(_integer(settings, "buffer.memory") // BYTES_PER_KB)
+    settings.setdefault("socket.timeout.ms", settings["request.timeout.ms"])
     for codec in ("gzip", "lz4", "zstd"):
-        level = every.pop(f"compression.{codec}.level", None)
-        if level is not None and every.get("compression.type") == codec:
-            every["compression.level"] = level
+        level = settings.pop(f"compression.{codec}.level", None)
+        if level is not None and settings.get("compression.type") == codec:
+            settings["compression.level"] = level
         elif level is not None and warn is not None:
             warn(f"compression.{codec}.level", f"compression.type is not {codec}")
-    if "transactional.id" in every:
+    if "transactional.id" in settings:
         # librdkafka refuses timeouts that are longer than that of the transaction.
-        every.setdefault("transaction.timeout.ms", _TRANSACTION_TIMEOUT_MS)
+        settings.setdefault("transaction.timeout.ms", _TRANSACTION_TIMEOUT_MS)
         for key in ("delivery.timeout.ms", "socket.timeout.ms"):
-            every[key] = str(min(_number(every, key), _number(every, "transaction.timeout.ms")))
-    return _convert(every)
+            settings[key] = str(
+                min(_integer(settings, key), _integer(settings, "transaction.timeout.ms"))
+            )
+    return _convert(settings)
 
 
 def consumer_settings(entries: Iterable[ConfigEntry], warn: Warn) -> dict[str, Any]:
@@ -161,36 +163,36 @@ def consumer_settings(entries: Iterable[ConfigEntry], warn: Warn) -> dict[str, A
 
     Raises the errors of `producer_settings`.
     """
-    every = {**_CONSUMER_DEFAULTS, **share_consumer_settings(entries, warn)}
-    if every.get("group.protocol", "classic") == "classic":
-        every.pop("group.protocol", None)  # Old versions of librdkafka lack the key.
+    settings = {**_CONSUMER_DEFAULTS, **share_consumer_settings(entries, warn)}
+    if settings.get("group.protocol", "classic") == "classic":
+        settings.pop("group.protocol", None)  # Old versions of librdkafka lack the key.
         key = "partition.assignment.strategy"
-        every[key] = _assignors(every.get(key, "RangeAssignor"), warn)
-        session = {"session.timeout.ms": _SESSION_TIMEOUT_MS, **every}
+        settings[key] = _assignors(settings.get(key, "RangeAssignor"), warn)
+        session = {"session.timeout.ms": _SESSION_TIMEOUT_MS, **settings}
         key = "max.poll.interval.ms"
-        if key in every and _number(every, key) < _number(session, "session.timeout.ms"):
+        if key in settings and _integer(settings, key) < _integer(session, "session.timeout.ms"):
             warn(key, "librdkafka requires it to be at least session.timeout.ms")
-            every[key] = session["session.timeout.ms"]
-    if every.pop("max.poll.records", None) is not None:
+            settings[key] = session["session.timeout.ms"]
+    if settings.pop("max.poll.records", None) is not None:
         warn("max.poll.records", "this command uses librdkafka, which does not support it")
-    reset = every.get("auto.offset.reset", "latest")
+    reset = settings.get("auto.offset.reset", "latest")
     if reset_duration_ms(reset) is not None:
         reset = "earliest"
-    every["auto.offset.reset"] = "error" if reset == "none" else reset
-    every.setdefault("fetch.error.backoff.ms", every.get("retry.backoff.ms", "100"))
-    return every
+    settings["auto.offset.reset"] = "error" if reset == "none" else reset
+    settings.setdefault("fetch.error.backoff.ms", settings.get("retry.backoff.ms", "100"))
+    return settings
 
 
 def share_consumer_settings(entries: Iterable[ConfigEntry], warn: Warn) -> dict[str, Any]:
     """Like `consumer_settings`, for `KafkaShareConsumer`. librdkafka's share consumer cannot create
     topics."""
-    properties, security = _split(entries, warn)
-    every = {**_COMMON_DEFAULTS, **properties}
-    every["socket.timeout.ms"] = every.pop("request.timeout.ms")
-    if "fetch.max.bytes" in every:
-        limit = min(_number(every, "fetch.max.bytes"), _MESSAGE_BYTES)
-        every.setdefault("message.max.bytes", str(limit))
-    return {**_convert(every), **security}
+    properties, security = _split_security(entries, warn)
+    settings = {**_COMMON_DEFAULTS, **properties}
+    settings["socket.timeout.ms"] = settings.pop("request.timeout.ms")
+    if "fetch.max.bytes" in settings:
+        limit = min(_integer(settings, "fetch.max.bytes"), _MESSAGE_BYTES)
+        settings.setdefault("message.max.bytes", str(limit))
+    return {**_convert(settings), **security}
 
 
 def reset_duration_ms(reset: str) -> int | None:
@@ -227,19 +229,21 @@ def _assignors(classes: str, warn: Warn) -> str:
     return ",".join(names)
 
 
-def _split(entries: Iterable[ConfigEntry], warn: Warn) -> tuple[dict[str, str], dict[str, str]]:
+def _split_security(
+    entries: Iterable[ConfigEntry], warn: Warn
+) -> tuple[dict[str, str], dict[str, str]]:
     """Split properties into those to convert, and librdkafka's security settings."""
     all_entries = list(entries)
-    of_security = [entry for entry in all_entries if entry.key.startswith(_SECURITY_PREFIXES)]
+    security_entries = [entry for entry in all_entries if entry.key.startswith(_SECURITY_PREFIXES)]
     properties = {
         entry.key: entry.text.strip()
         for entry in all_entries
-        if entry not in of_security and entry.key not in _CALLER_KEYS
+        if entry not in security_entries and entry.key not in _CALLER_KEYS
     }
     for key in _SERIALIZERS:
         if not properties.pop(key, _BYTES_SERIALIZERS[0]).endswith(_BYTES_SERIALIZERS):
             warn(key, "this command exchanges raw bytes with its client")
-    return properties, security_settings(security_of("--command-config", of_security))
+    return properties, security_settings(security_of("--command-config", security_entries))
 
 
 def _convert(properties: Mapping[str, str]) -> dict[str, str]:
@@ -248,13 +252,13 @@ def _convert(properties: Mapping[str, str]) -> dict[str, str]:
         name = _RENAMED.get(key, key)
         if name in _RANGES:
             least, most = _RANGES[name]
-            settings[name] = str(min(max(_number(properties, key), least), most))
+            settings[name] = str(min(max(_integer(properties, key), least), most))
         else:
             settings[name] = text.lower() if name in _CASE_INSENSITIVE else text
     return settings
 
 
-def _number(properties: Mapping[str, str], key: str) -> int:
+def _integer(properties: Mapping[str, str], key: str) -> int:
     try:
         return int(properties[key])
     except ValueError:

@@ -87,11 +87,11 @@ async def find(
     Raises:
         ApiError: There is an error in one of the partitions.
     """
-    found = await find_with_errors(client, partitions, timestamp, waits=waits)
-    for offset in found.values():
+    results = await find_with_errors(client, partitions, timestamp, waits=waits)
+    for offset in results.values():
         if isinstance(offset, ApiError):
             raise offset
-    return {partition: offset for partition, offset in found.items() if isinstance(offset, int)}
+    return {partition: offset for partition, offset in results.items() if isinstance(offset, int)}
 
 
 async def delete_records(
@@ -131,14 +131,14 @@ async def delete_records(
 
 
 async def clamp(
-    client: KafkaClient, wanted: Mapping[TopicPartition, int]
+    client: KafkaClient, offsets: Mapping[TopicPartition, int]
 ) -> dict[TopicPartition, int]:
     """Clamp these offsets to the range of each partition's log."""
-    starts = await find(client, wanted, Timestamp.EARLIEST)
-    ends = await find(client, wanted, Timestamp.LATEST)
+    starts = await find(client, offsets, Timestamp.EARLIEST)
+    ends = await find(client, offsets, Timestamp.LATEST)
     return {
         partition: min(max(offset, starts[partition]), ends[partition])
-        for partition, offset in wanted.items()
+        for partition, offset in offsets.items()
     }
 
 
@@ -147,6 +147,6 @@ async def at_time(
 ) -> tuple[dict[TopicPartition, int], list[TopicPartition]]:
     """Return the offset of each partition's first record at or after a time, or else its log end
     offset, along with the partitions that have no such record."""
-    found = await find(client, partitions, time_ms)
-    without = sorted(set(partitions) - found.keys())
-    return found | await find(client, without, Timestamp.LATEST), without
+    offsets = await find(client, partitions, time_ms)
+    without_record = sorted(set(partitions) - offsets.keys())
+    return offsets | await find(client, without_record, Timestamp.LATEST), without_record

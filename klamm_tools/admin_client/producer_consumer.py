@@ -43,11 +43,11 @@ NAMED_PARTITIONS_MAX = 5
 ANY_PARTITION = -1
 """librdkafka chooses the partition: by key, or in turn."""
 
-_SILENT = logging.getLogger("klamm.librdkafka")
-_SILENT.addHandler(logging.NullHandler())
-_SILENT.propagate = False
+_NULL_LOGGER = logging.getLogger("klamm.librdkafka")
+_NULL_LOGGER.addHandler(logging.NullHandler())
+_NULL_LOGGER.propagate = False
 
-_GONE = frozenset(
+_CONNECTION_ERRORS = frozenset(
     {
         KafkaError._TRANSPORT,  # noqa: SLF001 - librdkafka's own names begin so
         KafkaError._ALL_BROKERS_DOWN,  # noqa: SLF001
@@ -94,10 +94,10 @@ class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Pro
         Raises:
             KafkaException: librdkafka refuses the record.
         """
-        where = ANY_PARTITION if partition is None else partition
+        partition_index = ANY_PARTITION if partition is None else partition
         while True:
             try:
-                return self.produce(topic, partition=where, **record)
+                return self.produce(topic, partition=partition_index, **record)
             except BufferError:
                 self.poll(POLL_S)
 
@@ -120,11 +120,11 @@ class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Pro
                     self.send(topic, partition, on_delivery=produced.on_delivery, **fields)
                     self.poll(0)
             finally:
-                left = self.flush(timeout_s)
+                undelivered = self.flush(timeout_s)
         except (KafkaException, SystemError) as error:
             produced.first_error = kafka_error(error)
-            left = self.flush(timeout_s)
-        produced.failed += left
+            undelivered = self.flush(timeout_s)
+        produced.failed += undelivered
         return produced
 
 
@@ -159,7 +159,7 @@ def _fields(record: tuple[str | bytes | None, str | bytes | None] | Record) -> d
 
 
 def client_config(
-    bootstrap_servers: str, security: LinkSecurity = PLAIN_TEXT, **more: Any
+    bootstrap_servers: str, security: LinkSecurity = PLAIN_TEXT, **overrides: Any
 ) -> dict[str, Any]:
     """The configuration of all clients in this package. librdkafka does not log, because errors are
     printed as one sentence.
@@ -170,9 +170,9 @@ def client_config(
     return {
         **security_settings(security),
         "bootstrap.servers": bootstrap_servers,
-        "logger": _SILENT,
+        "logger": _NULL_LOGGER,
         "allow.auto.create.topics": False,
-        **more,
+        **overrides,
     }
 
 
@@ -183,10 +183,16 @@ def failure(
 
     With `client`, also check whether the advertised addresses are to blame.
     """
-    is_silence = error.code() in _GONE or error.code() == KafkaError._MSG_TIMED_OUT  # noqa: SLF001
-    if client is not None and is_silence and (lost := _lost_addresses(client)):
+    is_connection_error = (
+        error.code() in _CONNECTION_ERRORS or error.code() == KafkaError._MSG_TIMED_OUT  # noqa: SLF001
+    )
+    if (
+        client is not None
+        and is_connection_error
+        and (unreachable := _unreachable_addresses(client))
+    ):
         return UnreachableError(
-            f"The brokers advertise {lost}. Clients must be able to reach the addresses in "
+            f"The brokers advertise {unreachable}. Clients must be able to reach the addresses in "
             "advertised.listeners."
         )
     if error.code() == KafkaError._MSG_TIMED_OUT:  # noqa: SLF001
@@ -194,21 +200,21 @@ def failure(
             "The records were not acknowledged before the timeout. Run `klamm status` to see what "
             "is wrong."
         )
-    if error.code() in _GONE:
+    if error.code() in _CONNECTION_ERRORS:
         return UnreachableError(
             f"No broker is responding: {error.str()}. Run `klamm status` to see which are "
             "running. If the brokers use TLS or passwords, pass --command-config FILE."
         )
-    known = error.code() in ErrorCode.__members__.values()
-    word = ErrorCode(error.code()).name if known else error.name()
-    if word.endswith("_AUTHORIZATION_FAILED"):
+    is_kafka_error = error.code() in ErrorCode.__members__.values()
+    error_name = ErrorCode(error.code()).name if is_kafka_error else error.name()
+    if error_name.endswith("_AUTHORIZATION_FAILED"):
         return CommandError(
-            f"{error.str()} ({word}). Run `kafka-acls --list` to see each user's permissions."
+            f"{error.str()} ({error_name}). Run `kafka-acls --list` to see each user's permissions."
         )
-    return CommandError(f"{error.str()} ({word}).")
+    return CommandError(f"{error.str()} ({error_name}).")
 
 
-def _lost_addresses(client: AdminClient | Consumer | Producer) -> str:
+def _unreachable_addresses(client: AdminClient | Consumer | Producer) -> str:
     """Describe the advertised addresses and their errors if none can be reached, or else return an
     empty string."""
     try:
@@ -216,15 +222,15 @@ def _lost_addresses(client: AdminClient | Consumer | Producer) -> str:
     except KafkaException:
         return ""
     addresses = [f"{broker.host}:{broker.port}" for broker in brokers][:CHECKED_ADDRESSES_MAX]
-    lost = [
+    unreachable = [
         f"{address} ({why})"
         for address in addresses
         if (why := reachability.connection_error(address))
     ]
-    return ", ".join(lost) if len(lost) == len(addresses) else ""
+    return ", ".join(unreachable) if len(unreachable) == len(addresses) else ""
 
 
-def _known(
+def _existing_partitions(
     client: Consumer | Producer, topic: str, partition: int | None, timeout_s: float
 ) -> list[int]:
     """The partitions of the topic, or only the requested one.
@@ -234,8 +240,11 @@ def _known(
         KafkaException: No broker responds.
     """
     for _ in range(TOPIC_TRIES):
-        found = client.list_topics(topic, timeout=timeout_s).topics[topic]
-        if found.error is None or found.error.code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
+        topic_metadata = client.list_topics(topic, timeout=timeout_s).topics[topic]
+        if (
+            topic_metadata.error is None
+            or topic_metadata.error.code() != KafkaError.UNKNOWN_TOPIC_OR_PART
+        ):
             break
         # Clients are not notified of new topics, so the only way is to ask again.
         time.sleep(POLL_S)
@@ -244,14 +253,14 @@ def _known(
             f"Topic {topic} does not exist (UNKNOWN_TOPIC_OR_PARTITION). Create it with `klamm "
             f"topics create {topic}`."
         )
-    if found.error is not None:
-        raise failure(found.error)
+    if topic_metadata.error is not None:
+        raise failure(topic_metadata.error)
     if partition is None:
-        return sorted(found.partitions)
-    if partition not in found.partitions:
+        return sorted(topic_metadata.partitions)
+    if partition not in topic_metadata.partitions:
         raise CommandError(
             f"{topic} has no partition {partition}; its partitions are 0 to "
-            f"{len(found.partitions) - 1}."
+            f"{len(topic_metadata.partitions) - 1}."
         )
     return [partition]
 
@@ -271,7 +280,7 @@ def produce(
     """
     producer = Producer(config)
     try:
-        _known(producer, topic, partition, timeout_s)
+        _existing_partitions(producer, topic, partition, timeout_s)
     except KafkaException as error:
         raise failure(error.args[0]) from error
     produced = producer.send_all(topic, partition, records, timeout_s)
@@ -347,7 +356,7 @@ def consume(
     consumer = Consumer({**config, **own_settings})
     progress = _Progress()
     try:
-        partitions = _known(consumer, topic, partition, timeout_s)
+        partitions = _existing_partitions(consumer, topic, partition, timeout_s)
         if group is None:
             start = OFFSET_BEGINNING if from_beginning else OFFSET_END
             assigned = [TopicPartition(topic, index, start) for index in partitions]

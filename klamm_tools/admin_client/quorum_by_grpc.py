@@ -71,7 +71,7 @@ class GrpcQuorumClient:
         """
         addresses = [format_address(*address) for address in bootstrap_addresses(servers)]
 
-        async def connected() -> T:
+        async def with_client() -> T:
             if security.tls is None:
                 await check_controllers(addresses)
             controllers = ControllerClient(addresses, transport=Transport(security.tls))
@@ -80,7 +80,7 @@ class GrpcQuorumClient:
             finally:
                 await controllers.close()
 
-        return lookups.run(connected())
+        return lookups.run(with_client())
 
     def __init__(self, controllers: ControllerClient, timeout_ms: int) -> None:
         self._controllers = controllers
@@ -100,10 +100,10 @@ class GrpcQuorumClient:
                 quorum = await self._controllers.describe_quorum_by_leader()
                 return kafka_quorum.describe_response(quorum)
             case AddRaftVoterRequest():
-                await self._change(kafka_quorum.add_request(request))
+                await self._change_voters(kafka_quorum.add_request(request))
                 return AddRaftVoterResponse()
             case RemoveRaftVoterRequest():
-                await self._change(kafka_quorum.remove_request(request))
+                await self._change_voters(kafka_quorum.remove_request(request))
                 return RemoveRaftVoterResponse()
             case IncrementalAlterConfigsRequest():
                 return await self._alter_configs(request)
@@ -131,28 +131,28 @@ class GrpcQuorumClient:
         )
 
     async def _update_features(self, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse:
-        wire = admin_pb2.UpdateFeaturesRequest(validate_only=request.validate_only)
+        grpc_request = admin_pb2.UpdateFeaturesRequest(validate_only=request.validate_only)
         for update in request.feature_updates:
-            wire.updates.add(
+            grpc_request.updates.add(
                 feature=update.feature,
                 level=update.max_version_level,
                 upgrade_type=update.upgrade_type,
             )
-        await self._controllers.update_features(wire, self._timeout_ms)
+        await self._controllers.update_features(grpc_request, self._timeout_ms)
         return UpdateFeaturesResponse()
 
     async def _alter_configs(
         self, request: IncrementalAlterConfigsRequest
     ) -> IncrementalAlterConfigsResponse:
-        wire = admin_pb2.IncrementalAlterConfigsRequest(validate_only=request.validate_only)
+        grpc_request = admin_pb2.IncrementalAlterConfigsRequest(validate_only=request.validate_only)
         for resource in request.resources:
-            altered = wire.resources.add(
+            altered = grpc_request.resources.add(
                 resource_type=resource.resource_type, resource_name=resource.resource_name
             )
             for config in resource.configs:
                 operation = config.config_operation + 1  # In protobuf, 0 means "unspecified".
                 altered.alterations.add(key=config.name, operation=operation, value=config.value)
-        response = await self._controllers.incremental_alter_configs(wire, self._timeout_ms)
+        response = await self._controllers.incremental_alter_configs(grpc_request, self._timeout_ms)
         results = [
             AlterConfigsResourceResponse(
                 error_code=result.error_code,
@@ -164,7 +164,7 @@ class GrpcQuorumClient:
         ]
         return IncrementalAlterConfigsResponse(responses=results)
 
-    async def _change(self, request: ChangeVotersRequest) -> None:
+    async def _change_voters(self, request: ChangeVotersRequest) -> None:
         # The leader must give up first, because its error says why.
         request.timeout_ms = max(1, min(TIMEOUT_MS, self._timeout_ms // 2))
         await self._controllers.change_voters(request, self._timeout_ms)

@@ -44,12 +44,12 @@ QUORUM_TIMEOUT_S = 7.0
 _REQUEST_TIMEOUT_MS = round(TIMEOUT_S * 1_000) + 1_000
 """Longer, so that TIMEOUT_S applies."""
 
-_HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
+_HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
 """The start of an HTTP/2 connection without settings (RFC 9113, 3.4). To a broker, it looks like an
 oversized request."""
 
-_FRAME_HEAD_BYTES = 9
-_SETTINGS = b"\4"
+_FRAME_HEADER_BYTES = 9
+_SETTINGS_FRAME_TYPE = b"\4"
 
 
 def connection_error(address: str) -> str | None:
@@ -99,9 +99,9 @@ def controllers_of(
     addresses = tuple(format_address(listener.host, listener.port) for listener in listeners)
     errors = list(takewhile(bool, map(connection_error, addresses)))
     if len(errors) == len(addresses):
-        seen = ", ".join(map("{} ({})".format, addresses, errors))
+        details = ", ".join(map("{} ({})".format, addresses, errors))
         raise UnreachableError(
-            f"Cannot reach the controllers of these brokers: {seen}. If they run "
+            f"Cannot reach the controllers of these brokers: {details}. If they run "
             "in containers, set --controller HOST:PORT,… with their published ports."
         )
     return addresses, identity
@@ -139,20 +139,20 @@ async def check_listening(addresses: Sequence[str]) -> None:
     """
     deadline_s = time.monotonic() + LISTEN_S
     while True:
-        refusals = await asyncio.gather(*map(_refusal, addresses))
-        if not all(refusals):
+        failures = await asyncio.gather(*map(_connect_failure, addresses))
+        if not all(failures):
             return
         if time.monotonic() >= deadline_s:
-            by_refusal: dict[str | None, list[str]] = {}
-            for address, refusal in zip(addresses, refusals, strict=True):
-                by_refusal.setdefault(refusal, []).append(address)
+            by_failure: dict[str | None, list[str]] = {}
+            for address, failure in zip(addresses, failures, strict=True):
+                by_failure.setdefault(failure, []).append(address)
             raise UnreachableError(
-                " ".join(f"{refusal} {join_names(group)}." for refusal, group in by_refusal.items())
+                " ".join(f"{failure} {join_names(group)}." for failure, group in by_failure.items())
             )
         await asyncio.sleep(LISTEN_S / 10)
 
 
-async def _refusal(address: str) -> str | None:
+async def _connect_failure(address: str) -> str | None:
     """Try to connect, and describe a failure with the words that precede the address.
 
     Returns None if the connection succeeds, or if the failure may be temporary.
@@ -197,15 +197,15 @@ async def _is_grpc_server(address: str) -> bool | None:
         async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(*parse_address(address))
             try:
-                writer.write(_HTTP2_GREETING)
-                head = await reader.read(_FRAME_HEAD_BYTES)
+                writer.write(_HTTP2_PREFACE)
+                head = await reader.read(_FRAME_HEADER_BYTES)
             finally:
                 writer.close()
     except ConnectionResetError:
         return False
     except (OSError, TimeoutError):
         return None
-    return head[3:4] == _SETTINGS
+    return head[3:4] == _SETTINGS_FRAME_TYPE
 
 
 async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None:
@@ -215,7 +215,7 @@ async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None
         CommandError: The user or the password is wrong.
         UnreachableError: The security protocol is wrong, or these are controllers.
     """
-    refusals: dict[str, OSError] = {}
+    failures: dict[str, OSError] = {}
     for address in (
         *addresses,
         *addresses,
@@ -225,14 +225,14 @@ async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None
         except PermissionError as error:
             raise CommandError(f"{address}: {str(error).rstrip('.')}.") from error
         except (ConnectionRefusedError, socket.gaierror, TimeoutError):
-            refusals.pop(address, None)
+            failures.pop(address, None)
         except OSError as error:
-            refusals[address] = error
+            failures[address] = error
         else:
             return
-    for address, refusal in refusals.items():
+    for address, failure in failures.items():
         await _check_not_controller(security, address)
-        raise UnreachableError(_mismatch(address, security, refusal)) from refusal
+        raise UnreachableError(_describe_mismatch(address, security, failure)) from failure
 
 
 async def _check_not_controller(security: LinkSecurity, address: str) -> None:
@@ -265,7 +265,7 @@ async def _probe(security: LinkSecurity, address: str) -> None:
             link.close()
 
 
-def _mismatch(address: str, security: LinkSecurity, error: OSError) -> str:
+def _describe_mismatch(address: str, security: LinkSecurity, error: OSError) -> str:
     if security.tls is None and security.login is None:
         return f"{address} requires TLS or a password: pass --command-config FILE."
     if isinstance(error, ssl.SSLCertVerificationError):

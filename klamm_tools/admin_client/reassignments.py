@@ -73,16 +73,16 @@ async def ongoing(client: KafkaClient) -> dict[TopicPartition, OngoingPartitionR
 
 async def alter(
     client: KafkaClient,
-    wanted: Mapping[TopicPartition, Sequence[int] | None],
+    targets: Mapping[TopicPartition, Sequence[int] | None],
     *,
     allow_replication_factor_change: bool = True,
 ) -> dict[TopicPartition, ApiError]:
     """Start moving partitions to these brokers, or cancel a move (None). Returns the rejections."""
     topics: dict[str, list[ReassignablePartition]] = {}
-    for (topic, index), replicas in wanted.items():
+    for (topic, index), replicas in targets.items():
         brokers = None if replicas is None else list(replicas)
-        result = ReassignablePartition(partition_index=index, replicas=brokers)
-        topics.setdefault(topic, []).append(result)
+        partition = ReassignablePartition(partition_index=index, replicas=brokers)
+        topics.setdefault(topic, []).append(partition)
     request = AlterPartitionReassignmentsRequest(
         timeout_ms=TIMEOUT_MS,
         allow_replication_factor_change=allow_replication_factor_change,
@@ -94,12 +94,12 @@ async def alter(
     response = await client.any(request)
     check(response)
     return {
-        TopicPartition(topic.name, result.partition_index): error_of(
-            result.error_code, result.error_message
+        TopicPartition(topic.name, partition.partition_index): error_of(
+            partition.error_code, partition.error_message
         )
         for topic in response.responses
-        for result in topic.partitions
-        if result.error_code
+        for partition in topic.partitions
+        if partition.error_code
     }
 
 
@@ -144,12 +144,12 @@ def propose(
 
 async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Replica, LogDirs]:
     """The log directories of those replicas that their brokers know."""
-    wanted = list(replicas)
+    requested = list(replicas)
     addresses = await client.brokers()
-    found: dict[Replica, LogDirs] = {}
-    for broker in sorted({replica.broker for replica in wanted} & set(addresses)):
+    dirs_by_replica: dict[Replica, LogDirs] = {}
+    for broker in sorted({replica.broker for replica in requested} & set(addresses)):
         topics: dict[str, list[int]] = {}
-        for replica in wanted:
+        for replica in requested:
             if replica.broker == broker:
                 topics.setdefault(replica.topic, []).append(replica.partition)
         request = DescribeLogDirsRequest(
@@ -164,35 +164,37 @@ async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Rep
             for topic in result.topics:
                 for partition in topic.partitions:
                     replica = Replica(topic.name, partition.partition_index, broker)
-                    dirs = found.get(replica, LogDirs())
-                    found[replica] = (
+                    dirs = dirs_by_replica.get(replica, LogDirs())
+                    dirs_by_replica[replica] = (
                         dirs._replace(future=result.log_dir)
                         if partition.is_future_key
                         else dirs._replace(
                             current=result.log_dir, size_bytes=partition.partition_size
                         )
                     )
-    return {replica: found[replica] for replica in wanted if replica in found}
+    return {
+        replica: dirs_by_replica[replica] for replica in requested if replica in dirs_by_replica
+    }
 
 
 async def move_log_dirs(
-    client: KafkaClient, wanted: Mapping[Replica, str]
+    client: KafkaClient, target_dirs: Mapping[Replica, str]
 ) -> dict[Replica, ApiError]:
     """Start moving replicas to other directories on their brokers. Returns the rejections. A
     replica that does not exist yet gets REPLICA_NOT_AVAILABLE."""
     addresses = await client.brokers()
-    refused: dict[Replica, ApiError] = {}
-    for replica, path in wanted.items():
+    errors: dict[Replica, ApiError] = {}
+    for replica, path in target_dirs.items():
         topic = AlterReplicaLogDirTopic(name=replica.topic, partitions=[replica.partition])
         request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=[topic])])
         if replica.broker not in addresses:
-            refused[replica] = error_of(ErrorCode.BROKER_NOT_AVAILABLE)
+            errors[replica] = error_of(ErrorCode.BROKER_NOT_AVAILABLE)
             continue
         response = await client.send(addresses[replica.broker], request)
         code = response.results[0].partitions[0].error_code
         if code:
-            refused[replica] = error_of(code)
-    return refused
+            errors[replica] = error_of(code)
+    return errors
 
 
 class Move(NamedTuple):
@@ -224,12 +226,12 @@ async def throttle_moves(
         followers += [f"{partition}:{broker}" for broker in sorted(move.destinations)]
     for topic, lists in throttled.items():
         values = dict(zip(TOPIC_REPLICAS, (",".join(replicas) for replicas in lists), strict=True))
-        await _set(client, Resource(ResourceType.TOPIC, topic), values)
+        await _set_configs(client, Resource(ResourceType.TOPIC, topic), values)
     for broker in sorted(
         {broker for move in moves.values() for broker in frozenset().union(*move)}
     ):
         rates = dict.fromkeys(BROKER_RATES, str(bytes_per_s))
-        await _set(client, Resource(ResourceType.BROKER, str(broker)), rates)
+        await _set_configs(client, Resource(ResourceType.BROKER, str(broker)), rates)
 
 
 async def throttle_log_dir_moves(
@@ -238,7 +240,7 @@ async def throttle_log_dir_moves(
     """Limit the rate at which brokers copy replicas between their log directories."""
     for broker in sorted(brokers):
         resource = Resource(ResourceType.BROKER, str(broker))
-        await _set(client, resource, {LOG_DIR_RATE: str(bytes_per_s)})
+        await _set_configs(client, resource, {LOG_DIR_RATE: str(bytes_per_s)})
 
 
 async def remove_throttles(
@@ -247,11 +249,15 @@ async def remove_throttles(
     """Remove the limits that `throttle_moves` and `throttle_log_dir_moves` set."""
     for broker in brokers:
         resource = Resource(ResourceType.BROKER, str(broker))
-        await _set(client, resource, dict.fromkeys((*BROKER_RATES, LOG_DIR_RATE)))
+        await _set_configs(client, resource, dict.fromkeys((*BROKER_RATES, LOG_DIR_RATE)))
     for topic in topics:
-        await _set(client, Resource(ResourceType.TOPIC, topic), dict.fromkeys(TOPIC_REPLICAS))
+        await _set_configs(
+            client, Resource(ResourceType.TOPIC, topic), dict.fromkeys(TOPIC_REPLICAS)
+        )
 
 
-async def _set(client: KafkaClient, resource: Resource, values: Mapping[str, str | None]) -> None:
+async def _set_configs(
+    client: KafkaClient, resource: Resource, values: Mapping[str, str | None]
+) -> None:
     """Set configs, or remove them (None)."""
     await configs.alter(client, resource, configs.changes_to(values))

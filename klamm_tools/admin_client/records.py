@@ -31,7 +31,7 @@ FETCHED_BYTES_MAX = 50 * 1024 * 1024
 
 DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
 
-LEADERS_VERSION = 10
+LEADER_ONLY_FETCH_VERSION = 10
 """The last version of Fetch that only leaders answer. A follower may lack the last records."""
 
 Positions = dict[int, int]
@@ -59,15 +59,15 @@ async def positions_at(client: KafkaClient, topic: str, timestamp: int) -> Posit
     """
     partitions = [TopicPartition(topic, index) for index in await _partitions(client, topic)]
     ends = await offsets.find(client, partitions, Timestamp.LATEST, waits=False)
-    found = ends | await offsets.find(client, partitions, timestamp, waits=False)
-    return {index: offset for (_, index), offset in found.items()}
+    positions = ends | await offsets.find(client, partitions, timestamp, waits=False)
+    return {index: offset for (_, index), offset in positions.items()}
 
 
 async def last_positions(client: KafkaClient, topic: str, count: int) -> Positions:
     """The beginning of the last `count` offsets in each partition."""
-    first = await positions_at(client, topic, Timestamp.EARLIEST)
+    starts = await positions_at(client, topic, Timestamp.EARLIEST)
     ends = await positions_at(client, topic, Timestamp.LATEST)
-    return {index: max(first[index], end - count) for index, end in ends.items()}
+    return {index: max(starts[index], end - count) for index, end in ends.items()}
 
 
 async def read(
@@ -93,16 +93,16 @@ async def read(
     fetched = await _fetch(client, topic, positions)
     next_positions = dict(positions)
     records: list[StoredRecord] = []
-    left = {index: data.records for index, data in fetched.items() if data.records}
-    while left and len(records) < limit:
-        index = min(left, key=lambda index: (left[index][0].timestamp_ms, index))
-        record = left[index].popleft()
+    unread = {index: data.records for index, data in fetched.items() if data.records}
+    while unread and len(records) < limit:
+        index = min(unread, key=lambda index: (unread[index][0].timestamp_ms, index))
+        record = unread[index].popleft()
         records.append(StoredRecord(index, record))
         next_positions[index] = record.offset + 1
-        if not left[index]:
-            del left[index]
+        if not unread[index]:
+            del unread[index]
     for index, data in fetched.items():
-        if index not in left:
+        if index not in unread:
             next_positions[index] = max(next_positions[index], data.end)
     return records, next_positions
 
@@ -143,7 +143,11 @@ async def _fetch_partitions(
     topic_partitions = [TopicPartition(topic, index) for index in positions]
     while topic_partitions and size_bytes < FETCHED_BYTES_MAX:
         responses = await client.send_to_leaders(
-            topic_partitions, request, results_of, waits=False, version_max=LEADERS_VERSION
+            topic_partitions,
+            request,
+            results_of,
+            waits=False,
+            version_max=LEADER_ONLY_FETCH_VERSION,
         )
         left_out = []
         for (_, index), partition_data in responses.items():
@@ -168,18 +172,22 @@ async def _fetch(
     client: KafkaClient, topic: str, positions: Mapping[int, int]
 ) -> dict[int, Fetched]:
     fetched: dict[int, Fetched] = {}
-    lost: list[int] = []
+    out_of_range: list[int] = []
     for index, partition_data in (await _fetch_partitions(client, topic, positions)).items():
         if partition_data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-            lost.append(index)
+            out_of_range.append(index)
             continue
         check(partition_data)
         fetched[index] = decode_batches(partition_data.received_records, positions[index])
-    if lost:
-        first = await positions_at(client, topic, Timestamp.EARLIEST)
-        again = {index: first[index] for index in lost if first[index] > positions[index]}
-        if again:  # Otherwise they are past the end, and there is nothing to read yet.
-            fetched |= await _fetch(client, topic, again)
+    if out_of_range:
+        log_start_offsets = await positions_at(client, topic, Timestamp.EARLIEST)
+        retry_positions = {
+            index: log_start_offsets[index]
+            for index in out_of_range
+            if log_start_offsets[index] > positions[index]
+        }
+        if retry_positions:  # Otherwise they are past the end, and there is nothing to read yet.
+            fetched |= await _fetch(client, topic, retry_positions)
     return fetched
 
 
@@ -190,17 +198,17 @@ def decode_batches(
     transactions. The first batch may begin before it."""
     records = deque[Record]()
     end = start
-    coming = deque(
+    pending_aborts = deque(
         sorted((transaction.first_offset, transaction.producer_id) for transaction in aborted or ())
     )
-    aborting: set[int] = set()
+    aborted_producers: set[int] = set()
     for header, batch in iter_batches(data):
         end = header.next_offset
-        while coming and coming[0][0] < end:
-            aborting.add(coming.popleft()[1])
+        while pending_aborts and pending_aborts[0][0] < end:
+            aborted_producers.add(pending_aborts.popleft()[1])
         if header.is_control:
-            aborting.discard(header.producer_id)
-        elif not (header.is_transactional and header.producer_id in aborting):
+            aborted_producers.discard(header.producer_id)
+        elif not (header.is_transactional and header.producer_id in aborted_producers):
             records += (
                 record
                 for record in walk_records(batch, DECOMPRESSED_BYTES_MAX)

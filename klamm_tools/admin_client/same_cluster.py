@@ -19,7 +19,7 @@ from klamm_tools.admin_client.kafka_client import KafkaClient
 TIMEOUT_S = 10.0
 """The timeout for each request of a check, unless the user has chosen one."""
 
-SILENCE_S = 3.0
+GRACE_S = 3.0
 """How much longer than the first broker the others may take, when all are checked in advance."""
 
 
@@ -50,13 +50,13 @@ class Brokers:
                 if time.monotonic() - began_s >= self.timeout_s:
                     raise
                 return self.servers
-        timeout_s = time.monotonic() - began_s + SILENCE_S
+        timeout_s = time.monotonic() - began_s + GRACE_S
         advertised = sorted(format_address(broker.host, broker.port) for broker in response.brokers)
 
         async def check(address: str) -> None:
             broker = Brokers(address, self.security, client.identity, timeout_s)
-            with closing(broker._client()) as checking, suppress(UnreachableError, ApiError):
-                await checking.metadata([])
+            with closing(broker._client()) as broker_client, suppress(UnreachableError, ApiError):
+                await broker_client.metadata([])
 
         await asyncio.gather(*map(check, advertised))
         if self.identity == ANY_CLUSTER or not advertised:

@@ -100,18 +100,20 @@ async def offsets(client: KafkaClient, name: str) -> dict[TopicPartition, StartO
     group = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
     )
-    found: dict[TopicPartition, StartOffset | None] = {}
+    start_offsets: dict[TopicPartition, StartOffset | None] = {}
     for topic in group.topics:
         for partition in topic.partitions:
             check(partition)
             lag = None if partition.lag < 0 else partition.lag
             start = StartOffset(partition.start_offset, partition.leader_epoch, lag)
             topic_partition = TopicPartition(topic.topic_name, partition.partition_index)
-            found[topic_partition] = None if partition.start_offset < 0 else start
-    return dict(sorted(found.items()))
+            start_offsets[topic_partition] = None if partition.start_offset < 0 else start
+    return dict(sorted(start_offsets.items()))
 
 
-async def reset(client: KafkaClient, name: str, to: Mapping[TopicPartition, int]) -> None:
+async def reset(
+    client: KafkaClient, name: str, start_offsets: Mapping[TopicPartition, int]
+) -> None:
     """Make the group start at these offsets. It must have no members, and is created if it does not
     exist.
 
@@ -123,12 +125,13 @@ async def reset(client: KafkaClient, name: str, to: Mapping[TopicPartition, int]
             topic_name=topic,
             partitions=[
                 AlterShareGroupOffsetsRequestPartition(
-                    partition_index=partition, start_offset=to[TopicPartition(topic, partition)]
+                    partition_index=partition,
+                    start_offset=start_offsets[TopicPartition(topic, partition)],
                 )
                 for partition in partitions
             ],
         )
-        for topic, partitions in by_topic(to).items()
+        for topic, partitions in by_topic(start_offsets).items()
     ]
     if topics:
         request = AlterShareGroupOffsetsRequest(group_id=name, topics=topics)
@@ -153,6 +156,8 @@ async def delete_offsets(
         CoordinatorType.GROUP, name, request, lambda response: response
     )
     return {
-        part.topic_name: error_of(part.error_code, part.error_message) if part.error_code else None
-        for part in result.responses
+        topic_response.topic_name: error_of(topic_response.error_code, topic_response.error_message)
+        if topic_response.error_code
+        else None
+        for topic_response in result.responses
     }

@@ -40,7 +40,7 @@ BROKERS_DEFAULT = -1
 TIMEOUT_MS = 30_000
 """How long a broker may take for a change."""
 
-CREATION_S = 3.0
+CREATION_WAIT_S = 3.0
 """How long to wait for a topic that the brokers may auto-create."""
 
 PARTITIONS_PER_RESPONSE = 2_000
@@ -57,23 +57,25 @@ async def partitions_for_producer(client: KafkaClient, topic: str) -> list[int]:
     brokers have `auto.create.topics.enable`.
 
     Raises:
-        ApiError: UNKNOWN_TOPIC_OR_PARTITION, if the topic is still missing after CREATION_S.
+        ApiError: UNKNOWN_TOPIC_OR_PARTITION, if the topic is still missing after CREATION_WAIT_S.
     """
-    named = [MetadataRequestTopic(name=topic)]
-    request = MetadataRequest(topics=named, allow_auto_topic_creation=True)
-    end_s = time.monotonic() + CREATION_S
+    requested = [MetadataRequestTopic(name=topic)]
+    request = MetadataRequest(topics=requested, allow_auto_topic_creation=True)
+    end_s = time.monotonic() + CREATION_WAIT_S
     while True:
-        (found,) = (await client.any(request)).topics
+        (topic_metadata,) = (await client.any(request)).topics
         # Apache Kafka also returns the first of these errors while it is creating the topic.
-        coming = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.LEADER_NOT_AVAILABLE
-        if found.error_code not in coming or time.monotonic() >= end_s:
-            check(found)
-            return sorted(partition.partition_index for partition in found.partitions)
+        retriable_errors = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.LEADER_NOT_AVAILABLE
+        if topic_metadata.error_code not in retriable_errors or time.monotonic() >= end_s:
+            check(topic_metadata)
+            return sorted(partition.partition_index for partition in topic_metadata.partitions)
         await asyncio.sleep(RETRY_PAUSE_S)
 
 
 async def describe(
-    client: KafkaClient, topics: Sequence[str], partitions_a_response: int = PARTITIONS_PER_RESPONSE
+    client: KafkaClient,
+    topics: Sequence[str],
+    partitions_per_response: int = PARTITIONS_PER_RESPONSE,
 ) -> list[Topic]:
     """Topics with all of their partitions, in the order of their names.
 
@@ -84,9 +86,9 @@ async def describe(
         return []
     request = DescribeTopicPartitionsRequest(
         topics=[TopicRequest(name=name) for name in sorted(topics)],
-        response_partition_limit=partitions_a_response,
+        response_partition_limit=partitions_per_response,
     )
-    found: dict[str, Topic] = {}
+    topics_by_name: dict[str, Topic] = {}
     while True:
         try:
             response = await client.any(request)
@@ -97,11 +99,11 @@ async def describe(
         for topic in response.topics:
             check(topic)
             # A topic that continues from the previous page appears again.
-            first = found.setdefault(topic.name or "", topic)
+            first = topics_by_name.setdefault(topic.name or "", topic)
             if first is not topic:
                 first.partitions += topic.partitions
         if response.next_cursor is None:
-            return list(found.values())
+            return list(topics_by_name.values())
         request.cursor = response.next_cursor
 
 

@@ -75,7 +75,7 @@ async def list_transactions(
         duration_filter=duration_ms,
         transactional_id_pattern=pattern,
     )
-    found = []
+    listings = []
     responses = await client.send_to_all(lambda _: request)
     for broker_id, response in responses.items():
         if response.error_code:
@@ -84,13 +84,13 @@ async def list_transactions(
                 f"ListTransactions request sent to broker {broker_id} failed with an unexpected "
                 "exception",
             )
-        found += [
+        listings += [
             TransactionListing(
                 state.transactional_id, broker_id, state.producer_id, state.transaction_state
             )
             for state in response.transaction_states
         ]
-    return sorted(found)
+    return sorted(listings)
 
 
 async def describe(client: KafkaClient, transactional_id: str) -> TransactionState:
@@ -153,9 +153,12 @@ async def producers(
         topics = by_topic(partitions)
         result = await client.send(broker, request(topics))
         results = by_partition(result.topics)
-    for part in results.values():
-        check(part)
-    return {partition: part.active_producers for partition, part in results.items()}
+    for partition_response in results.values():
+        check(partition_response)
+    return {
+        partition: partition_response.active_producers
+        for partition, partition_response in results.items()
+    }
 
 
 async def producer_at(
@@ -213,18 +216,18 @@ async def hanging(
         before_ms: In milliseconds since the Unix epoch.
         broker: The replica to ask; by default, the leader.
     """
-    old = [
+    idle_transactions = [
         HangingTransaction(partition, producer)
-        for partition, found in (await producers(client, partitions, broker)).items()
-        for producer in found
+        for partition, active_producers in (await producers(client, partitions, broker)).items()
+        for producer in active_producers
         if producer.current_txn_start_offset >= 0 and producer.last_timestamp < before_ms
     ]
-    if not old:
+    if not idle_transactions:
         return []
     # A coordinator knows an open transaction's partitions, and after it ends, those that have no
     # marker yet.
     known = set()
-    producer_ids = {transaction.producer.producer_id for transaction in old}
+    producer_ids = {transaction.producer.producer_id for transaction in idle_transactions}
     for listed in await list_transactions(client, producer_ids=producer_ids):
         state = await describe(client, listed.transactional_id)
         known |= {
@@ -234,6 +237,6 @@ async def hanging(
         }
     return [
         transaction
-        for transaction in old
+        for transaction in idle_transactions
         if (transaction.producer.producer_id, *transaction.partition) not in known
     ]

@@ -42,20 +42,20 @@ class NewPassword(NamedTuple):
 async def credentials(client: KafkaClient, users: Iterable[str] = ()) -> list[Credential]:
     """The credentials of these users, or of all, in alphabetical order. Users without any are
     missing."""
-    named = [UserName(name=user) for user in users]
-    request = DescribeUserScramCredentialsRequest(users=named or None)
+    requested = [UserName(name=user) for user in users]
+    request = DescribeUserScramCredentialsRequest(users=requested or None)
     response = await client.any(request)
     check(response)
-    found = []
+    user_credentials = []
     for result in response.results:
         if result.error_code == ErrorCode.RESOURCE_NOT_FOUND:
             continue
         check(result)
-        found += [
+        user_credentials += [
             Credential(result.user, ScramMechanism(info.mechanism), info.iterations)
             for info in result.credential_infos
         ]
-    return sorted(found)
+    return sorted(user_credentials)
 
 
 async def alter(

@@ -64,12 +64,12 @@ async def _kafka_ready(servers: str, file: Path | None, expected: int, timeout_s
 
     async def wait(client: KafkaClient) -> None:
         while (found := len(await client.brokers())) < expected:
-            client.obstacle = f"the cluster has {found} of {expected} brokers"
+            client.retry_reason = f"the cluster has {found} of {expected} brokers"
             await asyncio.sleep(zookeeper_client.RETRY_S)
 
     security = PLAIN_TEXT if file is None else client_security(file.name, read_text(file))
     plain = ",".join(server.rpartition("://")[2] for server in servers.split(","))
-    await KafkaClient.call(plain, timeout_s, security, wait, on_refusal=lambda _: None)
+    await KafkaClient.call(plain, timeout_s, security, wait, on_unreachable=lambda _: None)
 
 
 def status(port: int) -> int:

@@ -23,7 +23,7 @@ COOKIE = "klamm_token"
 ON_ALLOWED = "klamm.on_allowed"
 """The key, in a request's scope, of a function to call if the request is allowed."""
 
-READING_METHODS = ("GET", "HEAD")
+SAFE_METHODS = ("GET", "HEAD")
 
 
 def refusal(request: Request, token: str | None, *, is_read_only: bool) -> tuple[int, str] | None:
@@ -39,15 +39,17 @@ def refusal(request: Request, token: str | None, *, is_read_only: bool) -> tuple
     origin = request.headers.get("origin")
     if origin is not None and origin != f"{request.scope['scheme']}://{host}":
         return 403, f"requests from {origin} are not allowed"
-    if is_read_only and request.method not in READING_METHODS:
+    if is_read_only and request.method not in SAFE_METHODS:
         return 403, f"this port is read-only because {TOKEN_VARIABLE} is not set"
     if token is None:
         name = re.sub(r":[0-9]+$", "", host).removeprefix("[").removesuffix("]")
         return None if name in LOCAL else (421, f"{name!r} is not a host name of this machine")
     scheme, _, bearer = request.headers.get("authorization", "").partition(" ")
-    sent = bearer if scheme.lower() == "bearer" else ""
-    sent = sent or request.cookies.get(COOKIE, "") or request.query_params.get("token", "")
-    if compare_digest(sent.encode(), token.encode()):
+    sent_token = bearer if scheme.lower() == "bearer" else ""
+    sent_token = (
+        sent_token or request.cookies.get(COOKIE, "") or request.query_params.get("token", "")
+    )
+    if compare_digest(sent_token.encode(), token.encode()):
         return None
     return (
         401,

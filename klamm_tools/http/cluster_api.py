@@ -116,7 +116,7 @@ class Advance(Model):
     transactions can time out."""
 
 
-NEEDS = {
+REQUIRED_WITH = {
     "partition": "topic",
     "leader_not": "topic",
     "group_state": "group",
@@ -158,9 +158,9 @@ class Condition(Model):
         fields_set = self.model_fields_set
         if not fields_set & {"topic", "in_sync", "group", "fault"}:
             raise ValueError("the condition requires one of topic, in_sync, group and fault")
-        for field, whose in NEEDS.items():
-            if field in fields_set and whose not in fields_set:
-                raise ValueError(f"{field} requires {whose}")
+        for field, required_field in REQUIRED_WITH.items():
+            if field in fields_set and required_field not in fields_set:
+                raise ValueError(f"{field} requires {required_field}")
         return self
 
 
@@ -185,9 +185,9 @@ def node_routes(
         """Kill, stop, pause, resume, start or restart a node. Responds when the process has exited,
         or when a started node is ready. If that node cannot reach a majority of the controllers,
         the request that brings the majority back waits for it instead."""
-        known = states()
-        if node not in known:
-            raise HTTPException(404, f"unknown node {node}; the nodes are {', '.join(known)}")
+        node_states = states()
+        if node not in node_states:
+            raise HTTPException(404, f"unknown node {node}; the nodes are {', '.join(node_states)}")
         try:
             await act(node, action)
         except CommandError as error:
@@ -202,7 +202,7 @@ def node_routes(
 Item = TypeVar("Item")
 
 
-class Numbered(Generic[Item]):
+class Registry(Generic[Item]):
     """Things that exist until they are deleted, by their ids."""
 
     def __init__(self, kind: str) -> None:
@@ -225,8 +225,8 @@ class Numbered(Generic[Item]):
             HTTPException: There is no such item.
         """
         if number not in self._items:
-            there_are = ", ".join(map(str, self._items)) or "none"
-            raise HTTPException(404, f"unknown {self._kind} {number}; choose from {there_are}")
+            choices = ", ".join(map(str, self._items)) or "none"
+            raise HTTPException(404, f"unknown {self._kind} {number}; choose from {choices}")
         return self._items[number]
 
     def remove(self, number: int) -> Item:
@@ -243,13 +243,13 @@ class Numbered(Generic[Item]):
 
 def cluster_routes(harness: Harness) -> APIRouter:
     """All routes for a cluster."""
-    injected = Numbered[ActiveFault]("fault")
+    injected = Registry[ActiveFault]("fault")
 
     async def act(node: str, action: Action) -> None:
         await harness.call(nodes.ACTIONS[action](harness, node))
 
     routes = APIRouter()
-    for part in (
+    for router in (
         node_routes(lambda: harness.nodes, act),
         _fault_routes(harness, injected),
         cut_routes(
@@ -261,11 +261,11 @@ def cluster_routes(harness: Harness) -> APIRouter:
         _state_routes(harness),
         _test_routes(harness, injected),
     ):
-        routes.include_router(part)
+        routes.include_router(router)
     return routes
 
 
-def _fault_routes(harness: Harness, injected: Numbered[ActiveFault]) -> APIRouter:
+def _fault_routes(harness: Harness, injected: Registry[ActiveFault]) -> APIRouter:
     routes = APIRouter(prefix="/api/faults", tags=["faults"])
 
     @routes.post("", status_code=201)
@@ -344,8 +344,8 @@ def cut_routes(
         """End a simulated network partition."""
         ids = [cut.id for cut in await asyncio.to_thread(current)]
         if id_ not in ids:
-            there_are = ", ".join(map(str, ids)) or "none"
-            raise HTTPException(404, f"unknown cut {id_}; choose from {there_are}")
+            choices = ", ".join(map(str, ids)) or "none"
+            raise HTTPException(404, f"unknown cut {id_}; choose from {choices}")
         await reconnect(id_)
 
     return routes
@@ -379,8 +379,8 @@ def _state_routes(harness: Harness) -> APIRouter:
     @routes.get("/topics/{topic}")
     async def describe_topic(topic: str) -> list[Partition]:
         """The leader, in-sync replicas and replicas of each partition of a topic."""
-        found = await harness.call(status.topics(harness, topic))
-        if not found:
+        topics = await harness.call(status.topics(harness, topic))
+        if not topics:
             raise HTTPException(404, f"topic {topic} does not exist")
         return [
             Partition(
@@ -389,24 +389,24 @@ def _state_routes(harness: Harness) -> APIRouter:
                 in_sync=[f"broker-{broker}" for broker in partition.isr],
                 replicas=[f"broker-{broker}" for broker in partition.replicas],
             )
-            for partition in found[0].partitions
+            for partition in topics[0].partitions
         ]
 
     @routes.get("/groups/{group}")
     async def describe_group(group: GroupId) -> GroupState:
         """The coordinator, state, number of members and lag of a consumer group."""
-        now = await harness.call(groups.group(harness, group))
+        description = await harness.call(groups.group(harness, group))
         return GroupState(
             coordinator=await harness.call(groups.coordinator(harness, group)),
-            state=now.state,
-            members=now.members,
-            lag=now.lag,
+            state=description.state,
+            members=description.members,
+            lag=description.lag,
         )
 
     return routes
 
 
-def _test_routes(harness: Harness, injected: Numbered[ActiveFault]) -> APIRouter:
+def _test_routes(harness: Harness, injected: Registry[ActiveFault]) -> APIRouter:
     routes = APIRouter(prefix="/api", tags=["cluster"])
 
     @routes.post("/wait", status_code=204)
@@ -481,5 +481,7 @@ async def _is_true(harness: Harness, condition: Condition, fault: ActiveFault | 
             return False
     if condition.group is None:
         return True
-    wanted = groups.GroupCondition(condition.members, condition.lag_max, condition.group_state)
-    return wanted.is_met_by(await groups.group(harness, condition.group))
+    group_condition = groups.GroupCondition(
+        condition.members, condition.lag_max, condition.group_state
+    )
+    return group_condition.is_met_by(await groups.group(harness, condition.group))

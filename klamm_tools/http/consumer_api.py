@@ -57,10 +57,10 @@ def consumer_routes(harness: Harness) -> APIRouter:
         if not 1 <= id_ <= len(harness.applications):
             raise HTTPException(404, f"unknown application {id_}; see /api/applications")
         application = harness.applications[id_ - 1]
-        number = signal.SIGKILL if action == "kill" else signal.SIGTERM
+        signal_number = signal.SIGKILL if action == "kill" else signal.SIGTERM
         try:
             await harness.call(
-                application.start() if action == "start" else application.end(number)
+                application.start() if action == "start" else application.end(signal_number)
             )
         except StartError as error:
             raise HTTPException(409, str(error)) from error

@@ -51,5 +51,5 @@ def page(markdown: str, path: str) -> str:
 
 
 def anchor(heading: str) -> str:
-    kept = (sign for sign in heading.lower() if sign.isalnum() or sign in " -_")
+    kept = (character for character in heading.lower() if character.isalnum() or character in " -_")
     return "".join(kept).replace(" ", "-")

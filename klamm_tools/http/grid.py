@@ -23,15 +23,15 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
     `rejecting` lists the partitions that reject `acks=all` writes. An internal topic `is_collapsed`
     to its one-line `summary`, because its many partitions would push the history off the screen.
     """
-    serving = {broker.broker_id for broker in brokers if broker.state != pb.BROKER_STATE_FENCED}
+    unfenced = {broker.broker_id for broker in brokers if broker.state != pb.BROKER_STATE_FENCED}
     ranked = [(_severity(topic), topic.name.startswith(INTERNAL), topic) for topic in topics]
     ranked.sort(key=lambda rank: (WORST_FIRST.index(rank[0]), rank[1]))
-    found = []
+    topics_json = []
     capacity = PARTITIONS_MAX
     for severity, is_internal, topic in ranked:
         shown = topic.partitions[:capacity]
         capacity -= len(shown)
-        found.append(
+        topics_json.append(
             {
                 "name": topic.name,
                 "severity": severity,
@@ -39,13 +39,18 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
                 "summary": _summary(topic),
                 "partition_count": len(topic.partitions),
                 "partitions": [
-                    {broker: _state(rank, broker, broker in serving) for broker in rank.replicas}
-                    for rank in shown
+                    {
+                        broker: _state(partition, broker, broker in unfenced)
+                        for broker in partition.replicas
+                    }
+                    for partition in shown
                 ],
-                "rejecting": [rank.partition for rank in shown if _rejects_writes(topic, rank)],
+                "rejecting": [
+                    partition.partition for partition in shown if _rejects_writes(topic, partition)
+                ],
             }
         )
-    return found
+    return topics_json
 
 
 def _rejects_writes(topic: pb.Topic, partition: pb.Partition) -> bool:
@@ -73,9 +78,9 @@ def _severity(topic: pb.Topic) -> Severity:
     return Severity.OK if is_in_sync else Severity.WARNING
 
 
-def _state(partition: pb.Partition, broker: int, is_serving: bool) -> str:
+def _state(partition: pb.Partition, broker: int, is_unfenced: bool) -> str:
     if broker == partition.leader_id:
         return "leader"
-    if not is_serving:  # As in Kafka, the replicas of fenced and unknown brokers are offline.
+    if not is_unfenced:  # As in Kafka, the replicas of fenced and unknown brokers are offline.
         return "offline"
     return "in sync" if broker in partition.isr else "behind"

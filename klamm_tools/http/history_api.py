@@ -88,16 +88,16 @@ def history_routes(controllers: Callable[[], ControllerApi], directory: Path | N
         def is_wanted(entry: Entry) -> bool:
             return entry.at_ms >= 1_000 * since and (internal or not is_internal(entry))
 
-        found = deque[Event](maxlen=EVENTS_MAX)
+        events = deque[Event](maxlen=EVENTS_MAX)
         reader, wording = open_history(controllers(), directory, TIMEOUT_MS)
         try:
             async for entry in reader.read_folded(is_wanted):
-                found.append(Event(**wording.entry_json(entry, internal=internal)))
+                events.append(Event(**wording.entry_json(entry, internal=internal)))
         except UnreachableError:
-            is_reported = found and reader.history.outages.unreachable is not None
+            is_reported = events and reader.history.outages.unreachable is not None
             if not is_reported:
                 raise
-        return list(found)
+        return list(events)
 
     @routes.get("/why/{topic}/{partition}")
     async def explain(topic: str, partition: int) -> list[Fact]:

@@ -35,21 +35,21 @@ class HttpListener:
 
 
 def listen(
-    host: str = LOCAL[1], port: int | None = None, *, may_only_show: bool = False
+    host: str = LOCAL[1], port: int | None = None, *, allow_read_only: bool = False
 ) -> HttpListener:
     """Open the listening socket.
 
     Args:
         host: The address to listen on.
         port: 0 stands for any free port; None for `PORT`, or any free one if that is in use.
-        may_only_show: If other machines can connect and there is no token, open a port that
+        allow_read_only: If other machines can connect and there is no token, open a port that
             refuses all changes instead of raising an error.
 
     Raises:
         StartError: The address cannot be used, or other machines could connect without a token.
     """
     token = os.environ.get(TOKEN_VARIABLE) or None
-    if token is None and host not in LOCAL and not may_only_show:
+    if token is None and host not in LOCAL and not allow_read_only:
         raise StartError(
             f"Other machines can connect to {host}. Set {TOKEN_VARIABLE} to a token that HTTP "
             "requests must present."

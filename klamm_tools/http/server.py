@@ -113,8 +113,8 @@ def _error(status: int, detail: object) -> Response:
 
 
 async def _events(view: View, open_pages: set[object], *, is_read_only: bool) -> AsyncIterator[str]:
-    me = object()
-    open_pages.add(me)
+    page_token = object()
+    open_pages.add(page_token)
     version = -1
     began_s = time.monotonic()
     try:
@@ -130,7 +130,7 @@ async def _events(view: View, open_pages: set[object], *, is_read_only: bool) ->
             # The id is the time of sending, from which the page can tell that it falls behind.
             yield f"{event}\nid: {time.monotonic() - began_s:.3f}\n\n"
     finally:
-        open_pages.discard(me)
+        open_pages.discard(page_token)
 
 
 def _limited_protocol(unauthenticated: UnauthenticatedConnections) -> type[asyncio.Protocol]:

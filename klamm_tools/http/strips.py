@@ -97,7 +97,9 @@ class Drawing:
 def draw(quorum: QuorumStatus) -> Drawing:
     """The strips of all controllers, from descriptions that include their logs and events."""
     descriptions = [
-        own for controller in quorum.controllers if (own := _description(controller)) is not None
+        description
+        for controller in quorum.controllers
+        if (description := _description(controller)) is not None
     ]
     columns = list(pairwise(sorted(set[int]().union(*map(_boundaries, descriptions)))))
     return Drawing(
@@ -109,37 +111,37 @@ def _description(controller: ControllerStatus) -> pb.DescribeQuorumResponse | No
     return None if controller.view is None else controller.view.description
 
 
-def _log_end(own: pb.DescribeQuorumResponse) -> int:
+def _log_end(description: pb.DescribeQuorumResponse) -> int:
     """The end offset of the log that a controller described. Its Raft state may be further ahead
     while a write waits for the disk."""
-    runs = own.responder_log.runs
-    return runs[-1].end_offset if runs else own.responder_log_end_offset
+    runs = description.responder_log.runs
+    return runs[-1].end_offset if runs else description.responder_log_end_offset
 
 
-def _shown_truncation(own: pb.DescribeQuorumResponse) -> Sequence[pb.LogRun]:
+def _shown_truncation(description: pb.DescribeQuorumResponse) -> Sequence[pb.LogRun]:
     """The truncated runs, until the strip has moved past them."""
-    log = own.responder_log
+    log = description.responder_log
     first_offset = log.runs[-RUNS_SHOWN:][0].start_offset if log.runs else 0
     return [run for run in log.truncated[:RUNS_SHOWN] if run.start_offset >= first_offset]
 
 
-def _boundaries(own: pb.DescribeQuorumResponse) -> set[int]:
-    log = own.responder_log
+def _boundaries(description: pb.DescribeQuorumResponse) -> set[int]:
+    log = description.responder_log
     elections = [run for run in log.runs if run.kind == pb.LOG_RUN_KIND_LEADER_CHANGE]
-    runs = [*elections[-ELECTIONS_SHOWN:], *log.runs[-RUNS_SHOWN:], *_shown_truncation(own)]
-    end = _log_end(own)
+    runs = [*elections[-ELECTIONS_SHOWN:], *log.runs[-RUNS_SHOWN:], *_shown_truncation(description)]
+    end = _log_end(description)
     offsets = {end, *(run.start_offset for run in runs), *(run.end_offset for run in runs)}
-    if min(offsets) < own.high_watermark < end:
-        offsets.add(own.high_watermark)
+    if min(offsets) < description.high_watermark < end:
+        offsets.add(description.high_watermark)
     return offsets
 
 
 def _strip(
     controller: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int, int]]
 ) -> Strip:
-    own = _description(controller)
+    description = _description(controller)
     hears = [_hears(controller, other) for other in quorum.controllers]
-    if own is None:
+    if description is None:
         caption = f"{controller.state}, log unknown"
         return Strip(
             name=controller.name,
@@ -151,17 +153,17 @@ def _strip(
             events=None,
         )
     boxes = [
-        (_box(own.responder_log.runs, start, end) or Box(Kind.OMITTED, None))
-        if end <= _log_end(own)
+        (_box(description.responder_log.runs, start, end) or Box(Kind.OMITTED, None))
+        if end <= _log_end(description)
         else None
         for start, end in columns
     ]
-    truncated = _shown_truncation(own)
-    entries = entries_from_wire(own.responder_events)
+    truncated = _shown_truncation(description)
+    entries = entries_from_wire(description.responder_events)
     return Strip(
         name=controller.name,
-        caption=f"{wording.role(controller)}, epoch {own.leader_epoch}",
-        high_watermark=min(own.high_watermark, _log_end(own)),
+        caption=f"{wording.role(controller)}, epoch {description.leader_epoch}",
+        high_watermark=min(description.high_watermark, _log_end(description)),
         boxes=boxes,
         truncated=[_box(truncated, start, end) for start, end in columns] if truncated else [],
         hears=hears,
@@ -195,5 +197,5 @@ def _box(runs: Sequence[pb.LogRun], start: int, end: int) -> Box | None:
 
 def _hears(listener: ControllerStatus, other: ControllerStatus) -> bool | None:
     """Only the listener's own word counts: a link may fail in one direction."""
-    own = _description(listener)
-    return None if own is None else own.responder_hears.get(other.id)
+    description = _description(listener)
+    return None if description is None else description.responder_hears.get(other.id)

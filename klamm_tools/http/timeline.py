@@ -119,7 +119,7 @@ class _Row(NamedTuple):
 class _Episode:
     at_ms: int
     """The time of the first row, in ms since the Unix epoch."""
-    has_trouble: bool = False
+    has_incident: bool = False
     """Whether the episode includes a failure, an election, a fencing or an outage."""
     replaced_ms: dict[str, int | None] = field(default_factory=dict)
     """How long after its failure each node was replaced or fenced. None if that is unknown."""
@@ -258,12 +258,12 @@ class _Cursor:
     def advance(self, row: _Row) -> _Episode:
         """Apply a row, and return the episode that it belongs to."""
         entry = row.entry
-        if self.episode is None or self._ends(self.episode, row):
+        if self.episode is None or self._is_episode_over(self.episode, row):
             self.episode = _Episode(entry.at_ms)
             self._previous_ms = entry.at_ms
         elif folding.configured_topic(entry) is None:  # A config change is no part of a failover.
             self._previous_ms = entry.at_ms
-        self.episode.has_trouble |= _is_trouble(row)
+        self.episode.has_incident |= _is_incident(row)
         if isinstance(entry, NodeEvent):
             self._on_node_event(entry)
         elif isinstance(entry, Notice):
@@ -274,10 +274,10 @@ class _Cursor:
 
     def lanes(self) -> dict[str, Lane]:
         lanes = {} if self._active is None or self.is_outage else {self._active: Lane.ACTIVE}
-        lanes |= dict.fromkeys(sorted(self._out()), Lane.OUT)
+        lanes |= dict.fromkeys(sorted(self._unavailable_nodes()), Lane.OUT)
         return lanes | dict.fromkeys(self._failed_at_ms, Lane.FAILED)
 
-    def _ends(self, episode: _Episode, row: _Row) -> bool:
+    def _is_episode_over(self, episode: _Episode, row: _Row) -> bool:
         """Return whether an episode ends before this row."""
         entry = row.entry
         gap_ms = entry.at_ms - self._previous_ms
@@ -287,17 +287,19 @@ class _Cursor:
             return True  # Each outage gets its own title.
         if self._failed_at_ms:
             return gap_ms > WAITING_GAP_MS
-        is_new_failure = isinstance(entry, NodeEvent) and entry.node not in self._out()
-        if _is_trouble(row) and (is_new_failure or not episode.has_trouble):
+        is_new_failure = (
+            isinstance(entry, NodeEvent) and entry.node not in self._unavailable_nodes()
+        )
+        if _is_incident(row) and (is_new_failure or not episode.has_incident):
             return gap_ms > 0  # A cut has one event per node, all with the same time.
         return gap_ms > GAP_MS
 
     def _on_node_event(self, event: NodeEvent) -> None:
-        was_out = self._out()
+        previously_unavailable = self._unavailable_nodes()
         self._failures.apply(event)
-        for node in was_out - self._out():
+        for node in previously_unavailable - self._unavailable_nodes():
             self._failed_at_ms.pop(node, None)
-        for node in sorted(self._out() - was_out):
+        for node in sorted(self._unavailable_nodes() - previously_unavailable):
             needs_replacement = node == self._active or is_broker(node)
             if needs_replacement and event.at_ms >= self._log_known_since_ms:
                 self._failed_at_ms[node] = event.at_ms
@@ -335,7 +337,7 @@ class _Cursor:
         """Stop waiting for a node's replacement, and return the ms since it failed, if known."""
         return at_ms - self._failed_at_ms.pop(node) if node in self._failed_at_ms else None
 
-    def _out(self) -> frozenset[str]:
+    def _unavailable_nodes(self) -> frozenset[str]:
         return self._failures.failed_nodes(self.voters) | self._fenced
 
 
@@ -349,7 +351,7 @@ def _is_catch_up(decision: Decision) -> bool:
     return isinstance(decision.reason, Reason) and decision.reason.kind is ReasonKind.CAUGHT_UP
 
 
-def _is_trouble(row: _Row) -> bool:
+def _is_incident(row: _Row) -> bool:
     if isinstance(row.entry, Notice):
         return row.entry.phase in OUTAGE_STARTS
     if isinstance(row.entry, Decision) and row.entry.offset == 0:

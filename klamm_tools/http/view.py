@@ -114,12 +114,12 @@ class View:
         while True:
             self._is_survey_due.clear()
             running = self._running_controllers()
-            known = {voter.id: voter.address for voter in self._quorum().voters}
+            known_voters = {voter.id: voter.address for voter in self._quorum().voters}
             try:
                 survey = await self.controllers().describe_controllers(SURVEY_TIMEOUT_MS, request)
             except KlammError:  # `_update` shows the problem, if it lasts.
                 survey = Survey()
-            self._survey = replace(survey, last_known_voters=known)
+            self._survey = replace(survey, last_known_voters=known_voters)
             self._running = running
             await self._publish()
             await asyncio.sleep(UPDATE_PAUSE_S)
@@ -153,19 +153,19 @@ class View:
         """Put together `now`, and tell the open pages if it has changed."""
         if self._survey is None:
             return
-        found: Json = {"processes": self._processes()}
-        processes = found["processes"] or {}
+        state: Json = {"processes": self._processes()}
+        processes = state["processes"] or {}
         quorum = self._quorum()
-        found |= overview.describe(self._report, quorum, processes, self._problem)
-        found["raft"] = asdict(strips.draw(quorum))
-        found["groups"] = self._groups.rows
-        found["omitted_group_count"] = self._groups.omitted_count
-        found["are_groups_current"] = time.monotonic() < self._groups_current_until_s
-        found["can_cut"] = self._can_cut()
-        found["history"] = self._history.to_json()
-        if found != self.now:
+        state |= overview.describe(self._report, quorum, processes, self._problem)
+        state["raft"] = asdict(strips.draw(quorum))
+        state["groups"] = self._groups.rows
+        state["omitted_group_count"] = self._groups.omitted_count
+        state["are_groups_current"] = time.monotonic() < self._groups_current_until_s
+        state["can_cut"] = self._can_cut()
+        state["history"] = self._history.to_json()
+        if state != self.now:
             async with self._changed:
-                self.now = found
+                self.now = state
                 self._version = self._version + 1
                 self._changed.notify_all()
 

@@ -36,11 +36,11 @@ RESOURCES = {
 }
 """The options that name resources."""
 
-PRODUCER = {
+PRODUCER_OPERATIONS = {
     AclResourceType.TOPIC: (AclOperation.WRITE, AclOperation.DESCRIBE, AclOperation.CREATE),
     AclResourceType.TRANSACTIONAL_ID: (AclOperation.WRITE, AclOperation.DESCRIBE),
 }
-CONSUMER = {
+CONSUMER_OPERATIONS = {
     AclResourceType.TOPIC: (AclOperation.READ, AclOperation.DESCRIBE),
     AclResourceType.GROUP: (AclOperation.READ,),
 }
@@ -49,7 +49,7 @@ CONSUMER = {
 ANY_HOST = "*"
 
 
-Rules = Mapping[AclFilter, Sequence[AccessControlEntry]]
+EntriesByPattern = Mapping[AclFilter, Sequence[AccessControlEntry]]
 """The ACLs that the options describe, for each resource."""
 
 
@@ -60,23 +60,23 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     parser = _parser()
     options = parser.parse(arguments)
-    _check(parser, options)
+    _check_options(parser, options)
     try:
         patterns = _patterns(parser, options)
-        rules = {} if options.list else _rules(parser, options, patterns)
+        entries_by_pattern = {} if options.list else _entries_by_pattern(parser, options, patterns)
         if options.list:
             command.request(options, lambda client: _list(client, patterns, options))
         elif options.add:
-            command.request(options, lambda client: _add(client, rules))
+            command.request(options, lambda client: _add(client, entries_by_pattern))
         else:
-            _remove(options, rules)
+            _remove(options, entries_by_pattern)
     except KlammError as error:
-        print(f"Error while executing ACL command: {_text(error)}")
+        print(f"Error while executing ACL command: {_error_text(error)}")
         return command.FAILED
     return 0
 
 
-def _text(error: KlammError) -> str:
+def _error_text(error: KlammError) -> str:
     from klamm_tools.admin_client.error_descriptions import java_text
 
     return java_text(error) if isinstance(error, ApiError) else command.text_of(error)
@@ -95,8 +95,8 @@ def _parser() -> ToolParser:
         help="Remove all ACLs of a resource, or only the ACLs of the given users.",
     )
     for option in RESOURCES:
-        what = f"A {option.replace('-', ' ')}; '*' matches all."
-        add(f"--{option}", action="append", metavar="NAME", help=what)
+        help_text = f"A {option.replace('-', ' ')}; '*' matches all."
+        add(f"--{option}", action="append", metavar="NAME", help=help_text)
     add("--cluster", action="store_true", help="The cluster itself.")
     add(
         "--resource-pattern-type",
@@ -119,10 +119,10 @@ def _parser() -> ToolParser:
         help="The user who is denied the operations.",
     )
     for option in ("allow-host", "deny-host"):
-        what = (
+        help_text = (
             "The ACL applies only to clients at this address, or in a network such as 10.0.0.0/8."
         )
-        add(f"--{option}", action="append", metavar="IP", help=what)
+        add(f"--{option}", action="append", metavar="IP", help=help_text)
     add("--operation", action="append", help="Read, Write, Describe, …, All (default).")
     add("--producer", action="store_true", help="Select the operations that producers need.")
     add("--consumer", action="store_true", help="Select the operations that consumers need.")
@@ -136,7 +136,7 @@ def _parser() -> ToolParser:
     return parser
 
 
-def _check(parser: ToolParser, options: Namespace) -> None:
+def _check_options(parser: ToolParser, options: Namespace) -> None:
     if options.bootstrap_server and options.bootstrap_controller:
         parser.fail("Only one of --bootstrap-server or --bootstrap-controller must be specified")
     if not (options.bootstrap_server or options.bootstrap_controller):
@@ -200,17 +200,19 @@ def _patterns(parser: ToolParser, options: Namespace) -> list[AclFilter]:
     return patterns
 
 
-def _rules(parser: ToolParser, options: Namespace, patterns: Iterable[AclFilter]) -> Rules:
+def _entries_by_pattern(
+    parser: ToolParser, options: Namespace, patterns: Iterable[AclFilter]
+) -> EntriesByPattern:
     """The ACLs to add or remove. When removing, a resource without rules means all of its ACLs.
 
     Raises:
         ToolError: The name of a user is invalid.
     """
-    rules = {}
+    entries_by_pattern = {}
     for pattern in patterns:
         operations = _operations(parser, options, pattern.resource_type)
         if operations is not None:
-            rules[pattern] = [
+            entries_by_pattern[pattern] = [
                 AccessControlEntry(
                     pattern.resource_type,
                     str(pattern.resource_name),
@@ -228,11 +230,11 @@ def _rules(parser: ToolParser, options: Namespace, patterns: Iterable[AclFilter]
                 for host in hosts or [ANY_HOST]
                 for operation in operations
             ]
-    if options.add and not all(rules.values()):
+    if options.add and not all(entries_by_pattern.values()):
         parser.fail(
             "You must specify one of: --allow-principal, --deny-principal when trying to add ACLs."
         )
-    return rules
+    return entries_by_pattern
 
 
 def _operations(
@@ -240,23 +242,23 @@ def _operations(
 ) -> Iterable[AclOperation] | None:
     """The operations for a type of resource; None if the options do not mean such resources."""
     if options.producer or options.consumer:
-        found = {
-            *(PRODUCER.get(kind, ()) if options.producer else ()),
-            *(CONSUMER.get(kind, ()) if options.consumer else ()),
+        operations = {
+            *(PRODUCER_OPERATIONS.get(kind, ()) if options.producer else ()),
+            *(CONSUMER_OPERATIONS.get(kind, ()) if options.consumer else ()),
         }
         if kind is AclResourceType.CLUSTER and options.idempotent:
-            found.add(AclOperation.IDEMPOTENT_WRITE)
-        return sorted(found) or None
+            operations.add(AclOperation.IDEMPOTENT_WRITE)
+        return sorted(operations) or None
     names = {operation.name.replace("_", ""): operation for operation in AclOperation}
     allowed = (*OPERATIONS[kind], AclOperation.ALL)
     chosen = [
         names.get(name.strip().replace("_", "").upper()) for name in options.operation or ["All"]
     ]
-    found = {operation for operation in chosen if operation in allowed}
-    if len(found) < len(set(chosen)):
-        can = ", ".join(operation.name for operation in allowed)
-        parser.fail(f"ResourceType {kind.name} only supports operations [{can}]")
-    return sorted(found)
+    operations = {operation for operation in chosen if operation in allowed}
+    if len(operations) < len(set(chosen)):
+        supported = ", ".join(operation.name for operation in allowed)
+        parser.fail(f"ResourceType {kind.name} only supports operations [{supported}]")
+    return sorted(operations)
 
 
 def _principal(text: str) -> str:
@@ -271,7 +273,7 @@ async def _list(client: "KafkaClient", patterns: Sequence[AclFilter], options: N
     from klamm_tools.admin_client import acls
 
     principals = [_principal(text) for text in options.principal or ()]
-    found = sorted(
+    entries = sorted(
         {
             entry
             for pattern in patterns or [AclFilter()]
@@ -279,32 +281,32 @@ async def _list(client: "KafkaClient", patterns: Sequence[AclFilter], options: N
         }
     )
     if not principals:
-        _print_current(found)
+        _print_current(entries)
     for principal in principals:
         print(f"ACLs for principal `{principal}`")
-        _print_current([entry for entry in found if entry.principal == principal])
+        _print_current([entry for entry in entries if entry.principal == principal])
 
 
 def _print_current(entries: Iterable[AccessControlEntry]) -> None:
-    for pattern, of_pattern in groupby(entries, _pattern):
+    for pattern, pattern_entries in groupby(entries, _pattern_text):
         print(f"Current ACLs for resource `{pattern}`:")
-        _print_rules(of_pattern)
+        _print_entries(pattern_entries)
         print()
 
 
-def _print_rules(entries: Iterable[AccessControlEntry]) -> None:
-    print("\n".join(f"\t{_rule(entry)}" for entry in entries))
+def _print_entries(entries: Iterable[AccessControlEntry]) -> None:
+    print("\n".join(f"\t{_entry_text(entry)}" for entry in entries))
 
 
-def _pattern(of: AccessControlEntry | AclFilter) -> str:
+def _pattern_text(acl: AccessControlEntry | AclFilter) -> str:
     """The resources of an ACL, as Kafka prints them."""
     return (
-        f"ResourcePattern(resourceType={of.resource_type.name}, name={of.resource_name}, "
-        f"patternType={of.pattern_type.name})"
+        f"ResourcePattern(resourceType={acl.resource_type.name}, name={acl.resource_name}, "
+        f"patternType={acl.pattern_type.name})"
     )
 
 
-def _rule(entry: AccessControlEntry) -> str:
+def _entry_text(entry: AccessControlEntry) -> str:
     """What an ACL allows or denies, as Kafka prints it."""
     return (
         f"(principal={entry.principal}, host={entry.host}, operation={entry.operation.name}, "
@@ -312,28 +314,31 @@ def _rule(entry: AccessControlEntry) -> str:
     )
 
 
-async def _add(client: "KafkaClient", rules: Rules) -> None:
+async def _add(client: "KafkaClient", entries_by_pattern: EntriesByPattern) -> None:
     from klamm_tools.admin_client import acls
 
-    for pattern, wanted in rules.items():
+    for pattern, entries in entries_by_pattern.items():
         existing = await acls.describe(client, pattern)
-        for entry in wanted:
+        for entry in entries:
             if entry in existing:
-                print(f"Acl (pattern={_pattern(entry)}, entry={_rule(entry)}) already exists.")
-        if new := [entry for entry in wanted if entry not in existing]:
-            print(f"Adding ACLs for resource `{_pattern(pattern)}`:")
-            _print_rules(new)
+                print(
+                    f"Acl (pattern={_pattern_text(entry)}, entry={_entry_text(entry)}) already "
+                    "exists."
+                )
+        if new := [entry for entry in entries if entry not in existing]:
+            print(f"Adding ACLs for resource `{_pattern_text(pattern)}`:")
+            _print_entries(new)
             print()
             await acls.create(client, new)
 
 
-def _remove(options: Namespace, rules: Rules) -> None:
+def _remove(options: Namespace, entries_by_pattern: EntriesByPattern) -> None:
     from klamm_tools.admin_client import acls
 
     filters: list[AclFilter] = []
-    for pattern, of_pattern in rules.items():
-        if options.force or _confirm(pattern, of_pattern):
-            filters += [AclFilter(*entry) for entry in of_pattern] or [pattern]
+    for pattern, pattern_entries in entries_by_pattern.items():
+        if options.force or _confirm(pattern, pattern_entries):
+            filters += [AclFilter(*entry) for entry in pattern_entries] or [pattern]
     if filters:
         command.request(options, lambda client: acls.delete(client, filters))
 
@@ -346,11 +351,13 @@ def _confirm(pattern: AclFilter, entries: Sequence[AccessControlEntry]) -> bool:
     """
     if entries:
         print("Are you sure you want to remove ACLs:")
-        _print_rules(entries)
-        print(f" from resource filter `{_pattern(pattern)}`? (y/n)")
+        _print_entries(entries)
+        print(f" from resource filter `{_pattern_text(pattern)}`? (y/n)")
     else:
-        where = _pattern(pattern)
-        print(f"Are you sure you want to delete all ACLs for resource filter `{where}`? (y/n)")
+        pattern_text = _pattern_text(pattern)
+        print(
+            f"Are you sure you want to delete all ACLs for resource filter `{pattern_text}`? (y/n)"
+        )
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise ToolError(
             "Cannot ask for confirmation without a terminal: use --force. Nothing was removed."

@@ -66,14 +66,14 @@ def describe(supported: Iterable[tuple[int, int, int]]) -> list[str]:
     """
     text = Path(__file__).with_name("api_versions.tsv").read_text()
     cells = [line.split("\t") for line in text.splitlines() if not line.startswith("#")]
-    of_clients = {int(key): (name, int(first), int(last)) for key, name, first, last in cells}
-    lines = {key: f"{name}({key}): UNSUPPORTED" for key, (name, _, _) in of_clients.items()}
+    client_versions = {int(key): (name, int(first), int(last)) for key, name, first, last in cells}
+    lines = {key: f"{name}({key}): UNSUPPORTED" for key, (name, _, _) in client_versions.items()}
     for key, first, last in supported:
         versions = str(first) if first == last else f"{first} to {last}"
-        if key not in of_clients:
+        if key not in client_versions:
             lines[key] = f"UNKNOWN({key}): {versions}"
             continue
-        name, oldest, latest = of_clients[key]
+        name, oldest, latest = client_versions[key]
         if latest < first:
             usable = "unusable: node too new"
         elif last < oldest:

@@ -49,11 +49,11 @@ def client_properties(options: Namespace) -> list[ConfigEntry]:
         ToolError: A file cannot be read.
     """
     path = options.command_config
-    of_file = () if path is None else from_file(path, command.read_text(path))
-    single = _pairs(options.command_property)
+    file_entries = () if path is None else from_file(path, command.read_text(path))
+    overrides = _pairs(options.command_property)
     return [
-        *of_file,
-        *(ConfigEntry(key, value, "--command-property") for key, value in single.items()),
+        *file_entries,
+        *(ConfigEntry(key, value, "--command-property") for key, value in overrides.items()),
     ]
 
 

@@ -28,7 +28,7 @@ class Errors:
 
     def __init__(self) -> None:
         self._failures = 0
-        self._refusal: str | None = None
+        self._authentication_error: str | None = None
 
     def check(self) -> None:
         """End the tool if the client was refused.
@@ -36,13 +36,13 @@ class Errors:
         Raises:
             ToolError: The brokers refuse this client: its password, or certificate.
         """
-        if self._refusal is not None:
-            raise ToolError(self._refusal)
+        if self._authentication_error is not None:
+            raise ToolError(self._authentication_error)
 
     def on_error(self, error: KafkaError) -> None:
         """Called by librdkafka."""
         if error.name() in ("_AUTHENTICATION", "_SSL"):
-            self._refusal = error.str()
+            self._authentication_error = error.str()
         elif error.name() in ("_TRANSPORT", "_RESOLVE"):
             self._failures += 1
             if self._failures == FAILURES_BEFORE_WARNING:
@@ -50,7 +50,7 @@ class Errors:
 
 
 def create(
-    kind: Callable[[dict[str, Any]], Client],
+    client_class: Callable[[dict[str, Any]], Client],
     settings: Mapping[str, Any],
     bootstrap_servers: str,
     errors: Errors,
@@ -63,7 +63,7 @@ def create(
         StartError: An address is invalid.
     """
     addresses = bootstrap_addresses(bootstrap_servers)
-    every = {
+    config = {
         **settings,
         "bootstrap.servers": ",".join(format_address(*address) for address in addresses),
         "log_level": 0,
@@ -71,7 +71,7 @@ def create(
     }
     while True:
         try:
-            return kind(every)
+            return client_class(config)
         except ValueError as error:  # A share consumer cannot have this setting.
             raise ToolError(str(error)) from error
         except KafkaException as error:
@@ -79,7 +79,7 @@ def create(
             unknown = _UNKNOWN.fullmatch(reason)
             if unknown is None:
                 raise ToolError(reason) from error
-            del every[unknown[1]]
+            del config[unknown[1]]
             command.no_effect(unknown[1], "this command uses librdkafka, which does not support it")
 
 

@@ -28,7 +28,7 @@ def main() -> None:
 
 def run(arguments: Sequence[str]) -> int:
     options = _parser().parse_args(arguments)
-    _check(options)
+    _check_options(options)
     try:
         if options.command == "cluster-id":
             command.request_quorum(options, _print_id)
@@ -55,11 +55,15 @@ def _parser() -> SubcommandParser:
     )
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     for name, text in _COMMANDS.items():
-        one = commands.add_parser(name, help=text, description=text)
-        nodes = one.add_mutually_exclusive_group(required=True).add_argument
-        nodes("--bootstrap-server", "-b", help="The brokers to connect to: host:port,…")
-        nodes("--bootstrap-controller", "-C", help="Klamm's controllers to connect to: host:port,…")
-        add = one.add_argument
+        subparser = commands.add_parser(name, help=text, description=text)
+        add_bootstrap_option = subparser.add_mutually_exclusive_group(required=True).add_argument
+        add_bootstrap_option(
+            "--bootstrap-server", "-b", help="The brokers to connect to: host:port,…"
+        )
+        add_bootstrap_option(
+            "--bootstrap-controller", "-C", help="Klamm's controllers to connect to: host:port,…"
+        )
+        add = subparser.add_argument
         add("--command-config", "-c", metavar="FILE", help="A Kafka client configuration file.")
         add("--config", metavar="FILE", help="Deprecated alias of --command-config.")
         if name.startswith("unregister"):
@@ -69,7 +73,7 @@ def _parser() -> SubcommandParser:
     return parser
 
 
-def _check(options: Namespace) -> None:
+def _check_options(options: Namespace) -> None:
     """Check the options of the command.
 
     Raises:
@@ -117,10 +121,16 @@ async def _unregister(client: "KafkaClient", broker_id: int) -> None:
 async def _list_brokers(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import cluster
 
-    found = await cluster.describe(client, with_fenced=options.include_fenced_brokers)
+    description = await cluster.describe(client, with_fenced=options.include_fenced_brokers)
     rows = [
-        (row.broker_id, row.host, row.port, row.rack, "fenced" if row.is_fenced else "unfenced")
-        for row in sorted(found.brokers, key=lambda row: row.broker_id)
+        (
+            broker.broker_id,
+            broker.host,
+            broker.port,
+            broker.rack,
+            "fenced" if broker.is_fenced else "unfenced",
+        )
+        for broker in sorted(description.brokers, key=lambda broker: broker.broker_id)
     ]
     _print_endpoints(("ID", "HOST", "PORT", "RACK", "STATE"), rows, "broker")
 

@@ -55,8 +55,8 @@ def status(run: Callable[[Sequence[str]], int], arguments: Sequence[str]) -> int
     try:
         code = run(arguments)
         sys.stdout.flush()
-    except SystemExit as done:
-        return done.code if isinstance(done.code, int) else FAILED
+    except SystemExit as exit_request:
+        return exit_request.code if isinstance(exit_request.code, int) else FAILED
     except KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
@@ -101,7 +101,7 @@ def request(
             timeout_s,
             security,
             work,
-            on_refusal=lambda reason: print_stderr(
+            on_unreachable=lambda reason: print_stderr(
                 f"{reason} Waiting {timeout_s:g} s for a broker."
             ),
         )

@@ -72,7 +72,7 @@ def _cause(error: KlammError) -> str:
     return command.text_of(error)
 
 
-def _added(options: Namespace) -> dict[str, str]:
+def _added_configs(options: Namespace) -> dict[str, str]:
     """The configs of --add-config and --add-config-file.
 
     Raises:
@@ -99,7 +99,7 @@ def _added(options: Namespace) -> dict[str, str]:
     return configs
 
 
-def _deleted(options: Namespace) -> list[str]:
+def _deleted_keys(options: Namespace) -> list[str]:
     return [key.strip() for key in (options.delete_config or "").split(",") if key.strip()]
 
 
@@ -115,14 +115,14 @@ async def _alter_at_controller(client: "Client", entities: Entities, options: Na
 
     kind = entities.types[0]
     name = entities.names[0]
-    changes = _changes(_added(options), _deleted(options))
+    changes = _changes(_added_configs(options), _deleted_keys(options))
     await configs.alter_at_controller(client, _resource(kind, name), changes)
     _print_completed(kind, name)
 
 
 async def _alter(client: "KafkaClient", entities: Entities, options: Namespace) -> None:
-    added = _added(options)
-    deleted = _deleted(options)
+    added = _added_configs(options)
+    deleted = _deleted_keys(options)
     kind = entities.types[0]
     name = entities.names[0]
     if kind in QUOTA_TYPES:
@@ -161,14 +161,19 @@ async def _alter_clients(
     is_user = entities.types == [USERS]
     quotas = IP_QUOTAS if entities.types == [IPS] else CLIENT_QUOTAS
     mechanisms = _mechanisms()
-    for keys, what in ((added, "added"), (deleted, "deleted")):
+    for keys, verb in ((added, "added"), (deleted, "deleted")):
         allowed = {*quotas, *mechanisms} if is_user else quotas
         if unknown := [key for key in keys if key not in allowed]:
             kind = entities.types[0] if is_user or entities.types == [IPS] else CLIENTS
-            has = {USERS: "quota and SCRAM credential", CLIENTS: "quota", IPS: "connection quota"}
+            config_kinds = {
+                USERS: "quota and SCRAM credential",
+                CLIENTS: "quota",
+                IPS: "connection quota",
+            }
             raise ToolError(
-                f"Only {has[kind]} configs can be {'added' if kind == IPS else what} for '{kind}' "
-                f"using --bootstrap-server. Unexpected config names: {', '.join(unknown)}"
+                f"Only {config_kinds[kind]} configs can be {'added' if kind == IPS else verb} "
+                f"for '{kind}' using --bootstrap-server. Unexpected config names: "
+                f"{', '.join(unknown)}"
             )
     if mechanisms.keys().isdisjoint((*added, *deleted)):
         await _alter_quotas(client, entities, added, deleted)
@@ -195,9 +200,9 @@ async def _alter_quotas(
 ) -> None:
     from klamm_tools.admin_client import quotas
 
-    entity = entities.of_quotas
-    found = await quotas.describe(client, entity, strict=True)
-    known = {value.key for entry in found for value in entry.values}
+    entity = entities.quota_entity
+    entries = await quotas.describe(client, entity, strict=True)
+    known = {value.key for entry in entries for value in entry.values}
     if unknown := [key for key in deleted if key not in known]:
         raise ToolError(f"Invalid config(s): {','.join(unknown)}")
     values: dict[str, float | None] = dict.fromkeys(deleted)
@@ -248,7 +253,7 @@ async def _describe(client: "KafkaClient", entities: Entities, options: Namespac
             print(f"The {kind[:-1]} '{names[0]}' doesn't exist and doesn't have dynamic config.")
             return
         names = names or known
-    await _describe_configs(client, kind, names, is_all=options.all)
+    await _describe_configs(client, kind, names, include_defaults=options.all)
 
 
 async def _names(client: "KafkaClient", kind: str) -> list[str]:
@@ -271,7 +276,7 @@ async def _names(client: "KafkaClient", kind: str) -> list[str]:
 
 
 async def _describe_configs(
-    client: "KafkaClient", kind: str, names: Sequence[str], *, is_all: bool
+    client: "KafkaClient", kind: str, names: Sequence[str], *, include_defaults: bool
 ) -> None:
     from klamm_tools.admin_client import configs
 
@@ -279,9 +284,9 @@ async def _describe_configs(
         if name == DEFAULT:
             print(f"Default configs for {kind} in the cluster are:")
         else:
-            print(f"{'All' if is_all else 'Dynamic'} configs for {kind[:-1]} {name} are:")
+            print(f"{'All' if include_defaults else 'Dynamic'} configs for {kind[:-1]} {name} are:")
         entries = await configs.describe(client, _resource(kind, name), with_synonyms=True)
-        source = None if is_all else _dynamic_source(kind, name)
+        source = None if include_defaults else _dynamic_source(kind, name)
         for entry in sorted(entries, key=lambda entry: entry.name):
             if source in (None, entry.config_source):
                 _print_config(entry)
@@ -331,15 +336,15 @@ async def _describe_clients(client: "KafkaClient", entities: Entities) -> None:
     from klamm_tools.admin_client import quotas, users
 
     any_name = [QUOTA_TYPES[kind] for kind in entities.types[len(entities.names) :]]
-    for entry in await quotas.describe(client, entities.of_quotas, any_name, strict=True):
+    for entry in await quotas.describe(client, entities.quota_entity, any_name, strict=True):
         names = {part.entity_type: part.entity_name for part in entry.entity}
-        whose = ", ".join(
+        entity_text = ", ".join(
             f"the default {word}" if names[kind] is None else f"{word} '{names[kind]}'"
             for kind, word in (("user", "user-principal"), ("client-id", "client-id"), ("ip", "ip"))
             if kind in names
         )
         limits = sorted(f"{limit.key}={_java_number(limit.value)}" for limit in entry.values)
-        print(f"Quota configs for {whose} are {', '.join(limits)}")
+        print(f"Quota configs for {entity_text} are {', '.join(limits)}")
     if entities.types != [USERS] or DEFAULT in entities.names:
         return
     by_user: dict[str, list[str]] = {}
@@ -347,8 +352,8 @@ async def _describe_clients(client: "KafkaClient", entities: Entities) -> None:
         name = mechanism.name.replace("_", "-")
         by_user.setdefault(user, []).append(f"{name}=iterations={iterations}")
     for user, credentials in by_user.items():
-        what = ", ".join(credentials)
-        print(f"SCRAM credential configs for user-principal '{user}' are {what}")
+        credentials_text = ", ".join(credentials)
+        print(f"SCRAM credential configs for user-principal '{user}' are {credentials_text}")
 
 
 def _or_null(value: str | None) -> str:

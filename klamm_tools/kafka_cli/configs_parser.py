@@ -27,7 +27,7 @@ QUOTA_TYPES = {USERS: "user", CLIENTS: "client-id", IPS: "ip"}
 DEFAULT = ""
 """The entity name that stands for all entities without configs of their own."""
 
-OF_ONE = {
+NAMED_ENTITY_OPTIONS = {
     "topic": TOPICS,
     "client": CLIENTS,
     "user": USERS,
@@ -37,7 +37,7 @@ OF_ONE = {
     "client-metrics": CLIENT_METRICS,
     "group": GROUPS,
 }
-OF_ALL = {
+DEFAULT_ENTITY_OPTIONS = {
     "client-defaults": CLIENTS,
     "user-defaults": USERS,
     "broker-defaults": BROKERS,
@@ -56,7 +56,7 @@ class Entities(NamedTuple):
     names: list[str]
 
     @property
-    def of_quotas(self) -> dict[str, str | None]:
+    def quota_entity(self) -> dict[str, str | None]:
         """As an entity of `klamm_tools.admin_client.quotas`."""
         return {
             QUOTA_TYPES[kind]: None if name == DEFAULT else name
@@ -90,11 +90,11 @@ def _parser() -> ToolParser:
         const=DEFAULT,
         help="Instead of --entity-name: the default for all entities of the type.",
     )
-    for option, kind in OF_ONE.items():
+    for option, kind in NAMED_ENTITY_OPTIONS.items():
         add(f"--{option}", metavar="NAME", help=f"Short for --entity-type {kind} --entity-name.")
-    for option, kind in OF_ALL.items():
-        what = f"Short for --entity-type {kind} --entity-default."
-        add(f"--{option}", action="store_true", help=what)
+    for option, kind in DEFAULT_ENTITY_OPTIONS.items():
+        help_text = f"Short for --entity-type {kind} --entity-default."
+        add(f"--{option}", action="store_true", help=help_text)
     add(
         "--add-config",
         metavar="KEY=VALUE,…",
@@ -122,7 +122,7 @@ def parse(arguments: Sequence[str]) -> tuple[Namespace, Entities]:
         parser.fail("Command must include exactly one action: --describe, --alter")
     parser.forbid(options, "describe", "add-config", "delete-config")
     entities = _entities(options)
-    _check(options, entities)
+    _check_options(options, entities)
     parser.warn_without(options, {"all": ("describe",), "add-config-file": ("alter",)})
     if options.all and options.describe and entities.types[0] in QUOTA_TYPES:
         command.no_effect("--all", f"{entities.types[0]} have no defaults or static configs")
@@ -135,17 +135,17 @@ def _entities(options: Namespace) -> Entities:
     Raises:
         ToolError: They cannot be combined.
     """
-    single = [option for option in OF_ONE if is_set(options, option)]
-    whole = [option for option in OF_ALL if is_set(options, option)]
+    named_options = [option for option in NAMED_ENTITY_OPTIONS if is_set(options, option)]
+    default_options = [option for option in DEFAULT_ENTITY_OPTIONS if is_set(options, option)]
     types = [
         *(options.entity_type or ()),
-        *(OF_ONE[option] for option in single),
-        *(OF_ALL[option] for option in whole),
+        *(NAMED_ENTITY_OPTIONS[option] for option in named_options),
+        *(DEFAULT_ENTITY_OPTIONS[option] for option in default_options),
     ]
     names = [
         *(options.names or ()),
-        *(getattr(options, option.replace("-", "_")) for option in single),
-        *(DEFAULT for _ in whole),
+        *(getattr(options, option.replace("-", "_")) for option in named_options),
+        *(DEFAULT for _ in default_options),
     ]
     repeated = [kind for position, kind in enumerate(types) if kind in types[:position]]
     if repeated:
@@ -162,7 +162,7 @@ def _entities(options: Namespace) -> Entities:
         raise ToolError("At least one entity type must be specified")
     if len(types) > 1 and set(types) != {USERS, CLIENTS}:
         raise ToolError(f"Only '{USERS}' and '{CLIENTS}' entity types may be specified together")
-    if (options.names or options.entity_type) and (single or whole):
+    if (options.names or options.entity_type) and (named_options or default_options):
         raise ToolError(
             "--entity-{type,name,default} should not be used in conjunction with specific entity "
             "flags"
@@ -170,42 +170,43 @@ def _entities(options: Namespace) -> Entities:
     return Entities(types, names)
 
 
-def _check(options: Namespace, entities: Entities) -> None:
+def _check_options(options: Namespace, entities: Entities) -> None:
     """Check that the options fit the entities.
 
     Raises:
         ToolError: A name or an option is missing, or wrong.
     """
-    first = entities.types[0]
+    entity_type = entities.types[0]
     listed = ",".join(entities.types)
     named = [name for name in entities.names if name != DEFAULT]
-    has_default = first in (BROKERS, *QUOTA_TYPES)
+    has_default = entity_type in (BROKERS, *QUOTA_TYPES)
     if options.bootstrap_controller:
         if options.bootstrap_server:
             raise ToolError(
                 "Only one of --bootstrap-server or --bootstrap-controller can be specified"
             )
-        if options.describe or first == LOGGERS or first in QUOTA_TYPES:
+        if options.describe or entity_type == LOGGERS or entity_type in QUOTA_TYPES:
             raise ToolError(
                 "Klamm's kafka-configs supports --bootstrap-controller only with --alter of "
                 "topics, brokers, groups and client-metrics: use --bootstrap-server"
             )
     for name in named:
-        if first in (BROKERS, LOGGERS) and not re.fullmatch(r"[+-]?\d+", name):
+        if entity_type in (BROKERS, LOGGERS) and not re.fullmatch(r"[+-]?\d+", name):
             raise ToolError(
-                f"The entity name for {first} must be a valid integer broker id, but it is: {name}"
-            )
-        if first == TOPICS and options.describe and (why := topic_names.violation(name)):
-            raise ToolError(f"Topic name is invalid: {why}")
-        if first == IPS and not _is_host(name):
-            raise ToolError(
-                f"The entity name for {first} must be a valid IP or resolvable host, but it is: "
+                f"The entity name for {entity_type} must be a valid integer broker id, but it is: "
                 f"{name}"
+            )
+        if entity_type == TOPICS and options.describe and (why := topic_names.violation(name)):
+            raise ToolError(f"Topic name is invalid: {why}")
+        if entity_type == IPS and not _is_host(name):
+            raise ToolError(
+                f"The entity name for {entity_type} must be a valid IP or resolvable host, but it "
+                f"is: {name}"
             )
     if options.describe:
         if not has_default and DEFAULT in entities.names:
             raise ToolError(f"--entity-default must not be specified with --describe of {listed}")
-        if first == LOGGERS and not named:
+        if entity_type == LOGGERS and not named:
             raise ToolError(f"An entity name must be specified with --describe of {listed}")
         return
     if has_default and not entities.names:

@@ -24,10 +24,10 @@ from klamm_tools.kafka_cli.subscription import REFRESH_MS, Subscription
 
 BATCH_MAX = 1_000
 """Records between two writes to standard output."""
-OWN_GROUPS = 100_000
+RANDOM_GROUP_IDS = 100_000
 """The number of group ids for consumers without --group."""
 
-_CONFIG = "consumer.config"
+_OLD_CONFIG_OPTION = "consumer.config"
 """The old name of --command-config."""
 
 
@@ -39,7 +39,7 @@ def run(arguments: Sequence[str]) -> int:
     parser = _parser()
     options = _parse(parser, arguments)
     entries = _client_properties(parser, options)
-    text_of = consumer_loop.printed(options)
+    text_of = consumer_loop.record_formatter(options)
     settings = consumer_settings(entries, command.no_effect)
     if options.partition is None and settings.get("group.protocol", "classic") == "classic":
         command.print_stderr(
@@ -48,8 +48,11 @@ def run(arguments: Sequence[str]) -> int:
             "https://kafka.apache.org/documentation/#consumer_rebalance_protocol"
         )
     with command.Signals() as signals:
-        own = {"enable.auto.offset.store": False, "topic.metadata.refresh.interval.ms": REFRESH_MS}
-        consumer = _ConsumerLoop(Consumer, {**own, **settings}, options, text_of, signals)
+        defaults = {
+            "enable.auto.offset.store": False,
+            "topic.metadata.refresh.interval.ms": REFRESH_MS,
+        }
+        consumer = _ConsumerLoop(Consumer, {**defaults, **settings}, options, text_of, signals)
         consumer.properties = {entry.key: entry.text for entry in entries}
         consumer.run()
     return 0
@@ -80,7 +83,7 @@ def _parser() -> ToolParser:
         help="With read_committed, skip the records of open and aborted transactions.",
     )
     add("--skip-message-on-error", action="store_true", help="Skip unreadable records.")
-    consumer_loop.add_options(parser, _CONFIG)
+    consumer_loop.add_options(parser, _OLD_CONFIG_OPTION)
     return parser
 
 
@@ -96,7 +99,9 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
     elif options.from_beginning and options.offset is not None:
         parser.fail("Options from-beginning and offset cannot be specified together.")
     parser.require(options, "bootstrap-server")
-    client_options.use_new_names(parser, options, consumer_loop.renamed(_CONFIG), warning="Option")
+    client_options.use_new_names(
+        parser, options, consumer_loop.renamed_options(_OLD_CONFIG_OPTION), warning="Option"
+    )
     offset = (options.offset or ("earliest" if options.from_beginning else "latest")).lower()
     if offset not in ("earliest", "latest") and not offset.isdecimal():
         parser.fail(
@@ -111,7 +116,7 @@ def _client_properties(parser: ToolParser, options: Namespace) -> list[ConfigEnt
     """The properties of the consumer. Exits if options contradict each other."""
     entries = client_options.client_properties(options)
     properties = {entry.key: entry.text for entry in entries}
-    group = consumer_loop.group_id(parser, options, entries, _CONFIG)
+    group = consumer_loop.group_id(parser, options, entries, _OLD_CONFIG_OPTION)
     if group is not None and options.partition is not None:
         parser.fail("Options group and partition cannot be specified together.")
     reset = properties.get("auto.offset.reset", "earliest")
@@ -120,17 +125,17 @@ def _client_properties(parser: ToolParser, options: Namespace) -> list[ConfigEnt
             f"Can't simultaneously specify --from-beginning and 'auto.offset.reset={reset}', "
             "please remove one option"
         )
-    own_group = f"console-consumer-{random.randrange(OWN_GROUPS)}"
+    random_group = f"console-consumer-{random.randrange(RANDOM_GROUP_IDS)}"
     defaults = {
         "client.id": "console-consumer",
         "auto.offset.reset": "earliest" if options.from_beginning else "latest",
         "enable.auto.commit": "false" if group is None else "true",
     }
-    overrides = {"group.id": own_group if group is None else group}
+    overrides = {"group.id": random_group if group is None else group}
     if options.isolation_level is not None:
         overrides["isolation.level"] = options.isolation_level
-    every = {**defaults, **properties, **overrides}
-    return [ConfigEntry(key, text, "") for key, text in every.items()]
+    merged = {**defaults, **properties, **overrides}
+    return [ConfigEntry(key, text, "") for key, text in merged.items()]
 
 
 class _ConsumerLoop(ConsumerLoop[Consumer]):
@@ -149,8 +154,8 @@ class _ConsumerLoop(ConsumerLoop[Consumer]):
             self.client, self.properties, topic=topic, include=options.include
         )
 
-    def poll(self, most: int) -> list[Message]:
-        return self._subscription.poll(min(most, BATCH_MAX))
+    def poll(self, max_records: int) -> list[Message]:
+        return self._subscription.poll(min(max_records, BATCH_MAX))
 
     def show(self, messages: Iterable[Message]) -> None:
         last: dict[tuple[str | None, int | None], Message] = {}
@@ -169,9 +174,9 @@ class _ConsumerLoop(ConsumerLoop[Consumer]):
             out.flush()
         finally:
             for message in last.values():
-                self._store(message)
+                self._store_offset(message)
 
-    def _store(self, message: Message) -> None:
+    def _store_offset(self, message: Message) -> None:
         """Let the next commit include this record."""
         try:
             self.client.store_offsets(message=message)

@@ -61,12 +61,12 @@ def run(arguments: Sequence[str]) -> int:
         command.Signals() as signals,
         TopicProducer(
             entries, servers, options.topic, signals, is_synchronous=options.sync
-        ) as sending,
+        ) as producer,
     ):
         if not options.sync:
-            sending.log_in_background()
+            producer.log_in_background()
         for record in reader.records(line_reader.split_lines(_input())):
-            sending.send(record)
+            producer.send(record)
     return 0
 
 
@@ -128,18 +128,18 @@ def _parse(arguments: Sequence[str]) -> Namespace:
 
 def _client_properties(options: Namespace) -> list[ConfigEntry]:
     """The properties of the producer. Options override them, as in Kafka's tool."""
-    of_options = [
+    option_entries = [
         ConfigEntry(key, str(getattr(options, attribute(name))), f"--{name}")
         for name, (key, _) in _CLIENT_OPTIONS.items()
         if getattr(options, attribute(name)) is not None
     ]
     if options.compression_codec is not None:
         codec = options.compression_codec or "gzip"
-        of_options.append(ConfigEntry("compression.type", codec, "--compression-codec"))
+        option_entries.append(ConfigEntry("compression.type", codec, "--compression-codec"))
     return [
         ConfigEntry("client.id", "console-producer", ""),
         *client_options.client_properties(options),
-        *of_options,
+        *option_entries,
     ]
 
 

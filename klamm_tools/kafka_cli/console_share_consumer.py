@@ -17,7 +17,7 @@ from klamm_tools.kafka_cli.subscription import POLL_S
 NAME = "console-share-consumer"
 """The default group id and client id."""
 
-_CONFIG = "consumer-config"
+_OLD_CONFIG_OPTION = "consumer-config"
 """The old name of --command-config."""
 
 
@@ -34,8 +34,8 @@ def run(arguments: Sequence[str]) -> int:
     parser = _parser()
     options = _parse(parser, arguments)
     entries = client_options.client_properties(options)
-    group = consumer_loop.group_id(parser, options, entries, _CONFIG)
-    text_of = consumer_loop.printed(options)
+    group = consumer_loop.group_id(parser, options, entries, _OLD_CONFIG_OPTION)
+    text_of = consumer_loop.record_formatter(options)
     settings = {
         "client.id": NAME,
         **share_consumer_settings(entries, command.no_effect),
@@ -70,7 +70,7 @@ def _parser() -> ToolParser:
         help="Release the records, so that they are delivered again.",
     )
     add("--reject-message-on-error", action="store_true", help="Reject unreadable records.")
-    consumer_loop.add_options(parser, _CONFIG)
+    consumer_loop.add_options(parser, _OLD_CONFIG_OPTION)
     return parser
 
 
@@ -81,7 +81,9 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
     parser.require(options, "bootstrap-server")
     if options.reject and options.release:
         parser.fail("At most one of --reject and --release may be specified.")
-    client_options.use_new_names(parser, options, consumer_loop.renamed(_CONFIG), warning="Option")
+    client_options.use_new_names(
+        parser, options, consumer_loop.renamed_options(_OLD_CONFIG_OPTION), warning="Option"
+    )
     options.acknowledge_type = confluent_kafka.AcknowledgeType.ACCEPT
     if options.reject or options.release:
         options.acknowledge_type = (
@@ -98,14 +100,14 @@ class _ConsumerLoop(ConsumerLoop["confluent_kafka.ShareConsumer"]):
     def start(self) -> None:
         self.client.subscribe([self.options.topic])
 
-    def poll(self, most: int) -> list[Message]:
-        return list(self.client.poll(POLL_S))[:most]
+    def poll(self, max_records: int) -> list[Message]:
+        return list(self.client.poll(POLL_S))[:max_records]
 
     def show(self, messages: Iterable[Message]) -> None:
-        done = []
+        acknowledgements = []
         for message in messages:
             self.total += 1
-            kind = self.options.acknowledge_type
+            acknowledge_type = self.options.acknowledge_type
             try:
                 sys.stdout.buffer.write(self.text_of(message))
             except ToolError as error:
@@ -113,8 +115,8 @@ class _ConsumerLoop(ConsumerLoop["confluent_kafka.ShareConsumer"]):
                     raise
                 command.log("ERROR", "Error processing message, rejecting this message:")
                 command.print_stderr(str(error))
-                kind = confluent_kafka.AcknowledgeType.REJECT
-            done.append((message, kind))
+                acknowledge_type = confluent_kafka.AcknowledgeType.REJECT
+            acknowledgements.append((message, acknowledge_type))
         sys.stdout.flush()
-        for message, kind in done:
-            self.client.acknowledge(message, kind)
+        for message, acknowledge_type in acknowledgements:
+            self.client.acknowledge(message, acknowledge_type)

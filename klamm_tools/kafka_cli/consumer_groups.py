@@ -55,7 +55,7 @@ _DRY_RUN = (
     "default behavior without prompting."
 )
 
-_OF_GROUP = frozenset(
+_GROUP_LEVEL_ERRORS = frozenset(
     {
         ErrorCode.INVALID_GROUP_ID,
         ErrorCode.GROUP_ID_NOT_FOUND,
@@ -195,14 +195,17 @@ def _validate_regex(text: str) -> None:
 async def _list(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import groups
 
-    found = await groups.list_groups(client, options.states, options.types)
+    listed_groups = await groups.list_groups(client, options.states, options.types)
     if options.state is None and options.type is None:
-        for group in found:
+        for group in listed_groups:
             print(group.group_id)
         return
-    width = max([WIDTH, *(len(group.group_id) for group in found)]) + 10
+    width = max([WIDTH, *(len(group.group_id) for group in listed_groups)]) + 10
     rows = [("GROUP", "TYPE", "STATE")]
-    rows += [(group.group_id, group.group_type.capitalize(), group.group_state) for group in found]
+    rows += [
+        (group.group_id, group.group_type.capitalize(), group.group_state)
+        for group in listed_groups
+    ]
     for name, kind, state in rows:
         cells = [f"{name:{width}}"]
         if options.type is not None:
@@ -226,28 +229,28 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client.error_descriptions import java_text
 
     has_offsets = not options.members and options.state is None
-    found: list[tuple[Group, list[Position]]] = []
+    descriptions: list[tuple[Group, list[Position]]] = []
     try:
         for name in await _names(client, options):
             with group_options.describing(name, options):
                 if has_offsets:
-                    found.append(await groups.progress(client, name, waits=False))
+                    descriptions.append(await groups.progress(client, name, waits=False))
                 else:
-                    found.append((await groups.describe(client, name), []))
+                    descriptions.append((await groups.describe(client, name), []))
     except ApiError as error:
         raise ToolError(java_text(error)) from error
-    for group, positions in found:
+    for group, positions in descriptions:
         if options.members:
-            _print_state(group)
+            _warn_about_state(group)
             _print_members(group, is_verbose=options.verbose)
         elif options.state is not None:
-            if _print_state(group):
+            if _warn_about_state(group):
                 _print_group(group, is_verbose=options.verbose)
-        elif _print_state(group) and positions:
+        elif _warn_about_state(group) and positions:
             _print_positions(group, positions, is_verbose=options.verbose)
 
 
-def _print_state(group: "Group") -> bool:
+def _warn_about_state(group: "Group") -> bool:
     """Print what is unusual. Returns False if there is no such group."""
     if group.state == "Dead":
         print_error(f"Consumer group '{group.name}' does not exist.")
@@ -359,19 +362,19 @@ async def _delete(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client.error_descriptions import java_text
 
     deleted = []
-    refused = {}
+    failures = {}
     for name in await _names(client, options):
         try:
             await groups.delete(client, name)
             deleted.append(f"'{name}'")
         except ApiError as error:
-            refused[name] = java_text(error)
-    if not refused:
+            failures[name] = java_text(error)
+    if not failures:
         names = ", ".join(deleted)
         print(f"Deletion of requested consumer groups ({names}) was successful.")
         return
     print_error("Deletion of some consumer groups failed:")
-    for name, why in refused.items():
+    for name, why in failures.items():
         print(f"* Group '{name}' could not be deleted due to: {why}")
     if deleted:
         print(f"\nThese consumer groups were deleted successfully: {', '.join(deleted)}")
@@ -403,7 +406,7 @@ async def _delete_offsets(client: "KafkaClient", options: Namespace) -> None:
     errors = [error for error in results.values() if error is not None]
     if not errors:
         print(f"Request succeeded for deleting offsets from group {name}.")
-    elif errors[0].code in _OF_GROUP:
+    elif errors[0].code in _GROUP_LEVEL_ERRORS:
         print_error(errors[0].message)
     else:
         print_error("Encountered some partition-level error, see the follow-up details.")

@@ -22,18 +22,18 @@ if TYPE_CHECKING:  # Old versions of confluent-kafka do not have it.
 Client = TypeVar("Client", Consumer, "ShareConsumer")
 
 
-def renamed(config: str) -> tuple[Renamed, ...]:
-    """The old names of options; `config` is that of --command-config."""
+def renamed_options(old_config_option: str) -> tuple[Renamed, ...]:
+    """The old names of options; `old_config_option` is that of --command-config."""
     return (
         Renamed("consumer-property", "command-property"),
-        Renamed(config, "command-config"),
+        Renamed(old_config_option, "command-config"),
         Renamed("property", "formatter-property"),
     )
 
 
-def add_options(parser: ToolParser, config: str) -> None:
-    """Add the options for the client's properties, and for printing. `config` is as in
-    `renamed`."""
+def add_options(parser: ToolParser, old_config_option: str) -> None:
+    """Add the options for the client's properties, and for printing. `old_config_option` is as in
+    `renamed_options`."""
     add = parser.add_argument
     parser.add_properties("command-property", "A consumer property.")
     parser.add_properties("formatter-property", f"{', '.join(PROPERTIES)}.")
@@ -66,14 +66,14 @@ def add_options(parser: ToolParser, config: str) -> None:
     parser.add_properties("consumer-property", "Deprecated alias of --command-property.")
     parser.add_properties("property", "Deprecated alias of --formatter-property.")
     add(
-        f"--{config}",
-        dest=attribute(config),
+        f"--{old_config_option}",
+        dest=attribute(old_config_option),
         metavar="FILE",
         help="Deprecated alias of --command-config.",
     )
 
 
-def printed(options: Namespace) -> Callable[[Message], bytes]:
+def record_formatter(options: Namespace) -> Callable[[Message], bytes]:
     """The function that formats records as the options say. Raises the errors of `formatter`."""
     properties = client_options.tool_properties(
         options.formatter_config, options.formatter_property, PROPERTIES
@@ -89,7 +89,7 @@ def printed(options: Namespace) -> Callable[[Message], bytes]:
 
 
 def group_id(
-    parser: ToolParser, options: Namespace, entries: Iterable[ConfigEntry], config: str
+    parser: ToolParser, options: Namespace, entries: Iterable[ConfigEntry], old_config_option: str
 ) -> str | None:
     """The group id, from --group or a property. Exits if the two differ, or if the group or topic
     name is empty, as happens with an unset shell variable."""
@@ -100,8 +100,8 @@ def group_id(
     if len(groups) > 1:
         parser.fail(
             "The group ids provided in different places (directly using '--group', via "
-            f"'--consumer-property', or via '--{config}') do not match. Detected group ids: "
-            f"{', '.join(repr(group) for group in sorted(groups))}"
+            f"'--consumer-property', or via '--{old_config_option}') do not match. Detected "
+            f"group ids: {', '.join(repr(group) for group in sorted(groups))}"
         )
     return next(iter(groups), None)
 
@@ -111,7 +111,7 @@ class ConsumerLoop(ABC, Generic[Client]):
 
     def __init__(
         self,
-        kind: Callable[[dict[str, Any]], Client],
+        client_class: Callable[[dict[str, Any]], Client],
         settings: dict[str, Any],
         options: Namespace,
         text_of: Callable[[Message], bytes],
@@ -123,7 +123,9 @@ class ConsumerLoop(ABC, Generic[Client]):
             ToolError: librdkafka refuses a setting.
         """
         self._errors = clients.Errors()
-        self.client: Client = clients.create(kind, settings, options.bootstrap_server, self._errors)
+        self.client: Client = clients.create(
+            client_class, settings, options.bootstrap_server, self._errors
+        )
         self.options = options
         self.text_of = text_of
         self._signals = signals
@@ -135,8 +137,8 @@ class ConsumerLoop(ABC, Generic[Client]):
         """Choose topics or partitions."""
 
     @abstractmethod
-    def poll(self, most: int) -> list[Message]:
-        """Return at most `most` records and errors, or none if none arrive soon."""
+    def poll(self, max_records: int) -> list[Message]:
+        """Return at most `max_records` records and errors, or none if none arrive soon."""
 
     @abstractmethod
     def show(self, messages: Iterable[Message]) -> None:
@@ -171,14 +173,14 @@ class ConsumerLoop(ABC, Generic[Client]):
                 if self.options.enable_systest_events:
                     print("shutdown_complete")
 
-    def _receive(self, most: int) -> list[Message]:
+    def _receive(self, max_records: int) -> list[Message]:
         """Wait for records. The list is empty if an error or --timeout-ms stops the tool."""
         limit = self.options.timeout_ms
         began_ms = self.clock.monotonic_ms()
         while limit is None or limit < 0 or self.clock.monotonic_ms() - began_ms <= limit:
             try:
                 with self._signals.postponed():
-                    records = records_of(self.poll(most))
+                    records = records_of(self.poll(max_records))
                 self._errors.check()
             except KafkaException as error:  # The group is of another kind, for instance.
                 return _stop(clients.text_of(error.args[0]))
@@ -200,7 +202,7 @@ def records_of(messages: Iterable[Message]) -> list[Message]:
         failure = message.error()
         if failure is None:
             records.append(message)
-        elif not _may_pass(failure):
+        elif not _is_transient(failure):
             raise ToolError(clients.text_of(failure))
     return records
 
@@ -211,7 +213,7 @@ def _stop(reason: str) -> list[Message]:
     return []
 
 
-def _may_pass(error: KafkaError) -> bool:
+def _is_transient(error: KafkaError) -> bool:
     """Whether the consumer should continue after this error, as it does while the topic does not
     exist yet."""
     return error.retriable() or error.name() in (

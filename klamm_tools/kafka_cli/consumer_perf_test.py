@@ -20,7 +20,7 @@ from klamm_tools.kafka_cli.subscription import Subscription
 BYTES_PER_MB = 1024 * 1024
 BATCH_MAX = 500
 """Records of one poll, as with Java's `max.poll.records`."""
-OWN_GROUPS = 100_000
+RANDOM_GROUP_IDS = 100_000
 """The number of group ids for consumers without --group."""
 TIMEOUT_MS = 10_000
 
@@ -29,7 +29,7 @@ _COLUMNS = (
     "fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec"
 )
 _RENAMED = (("messages", "num-records"), ("consumer.config", "command-config"))
-_OF_OPTIONS = {
+_PROPERTY_BY_OPTION = {
     "group": "group.id",
     "fetch-size": "max.partition.fetch.bytes",
     "socket-buffer-size": "receive.buffer.bytes",
@@ -68,7 +68,7 @@ def run(arguments: Sequence[str]) -> int:
             if not options.hide_header:
                 first = "time, threadId" if options.show_detailed_stats else "start.time, end.time"
                 print(f"{first}, {_COLUMNS}", flush=True)
-            _Test(options, consumer, entries).run(signals, errors)
+            _PerfTest(options, consumer, entries).run(signals, errors)
         except KafkaException as error:
             raise ToolError(clients.text_of(error.args[0])) from error
         finally:
@@ -152,21 +152,21 @@ def _properties(options: Namespace) -> list[ConfigEntry]:
     """The tool's defaults, then the user's properties, then the options."""
     defaults = {
         "client.id": "perf-consumer-client",
-        "group.id": f"perf-consumer-{random.randrange(OWN_GROUPS)}",
+        "group.id": f"perf-consumer-{random.randrange(RANDOM_GROUP_IDS)}",
         "auto.offset.reset": "earliest",
         "check.crcs": "false",
     }
-    of_options = {
+    option_properties = {
         key: str(getattr(options, attribute(name)))
-        for name, key in _OF_OPTIONS.items()
+        for name, key in _PROPERTY_BY_OPTION.items()
         if is_set(options, name)
     }
     if options.from_latest:
-        of_options["auto.offset.reset"] = "latest"
+        option_properties["auto.offset.reset"] = "latest"
     return [
         *(ConfigEntry(key, text, "") for key, text in defaults.items()),
         *client_options.client_properties(options),
-        *(ConfigEntry(key, text, "") for key, text in of_options.items()),
+        *(ConfigEntry(key, text, "") for key, text in option_properties.items()),
     ]
 
 
@@ -203,22 +203,22 @@ class Progress(NamedTuple):
 
 def columns(earlier: Progress, now: Progress) -> str:
     """The totals at `now`, and the rates and times since `earlier`, in the order of the header."""
-    length_s, records, size, rebalance_s = (
+    elapsed_s, records, size, rebalance_s = (
         new - old for new, old in zip(now, earlier, strict=True)
     )
-    fetch_s = max(length_s - rebalance_s, 0)
+    fetch_s = max(elapsed_s - rebalance_s, 0)
 
     def rate(amount: float, time_s: float) -> str:
         return f"{amount / time_s if time_s > 0 else 0:.4f}"
 
     return (
-        f"{now.size / BYTES_PER_MB:.4f}, {rate(size / BYTES_PER_MB, length_s)}, {now.records}, "
-        f"{rate(records, length_s)}, {rebalance_s * 1_000:.0f}, {fetch_s * 1_000:.0f}, "
+        f"{now.size / BYTES_PER_MB:.4f}, {rate(size / BYTES_PER_MB, elapsed_s)}, {now.records}, "
+        f"{rate(records, elapsed_s)}, {rebalance_s * 1_000:.0f}, {fetch_s * 1_000:.0f}, "
         f"{rate(size / BYTES_PER_MB, fetch_s)}, {rate(records, fetch_s)}"
     )
 
 
-class _Test:
+class _PerfTest:
     """Consumes the records, and prints the results."""
 
     def __init__(
@@ -229,7 +229,7 @@ class _Test:
         self._began = Progress(time.monotonic())
         self._idle_since_s = self._began.at_s
         self._rebalance_s = 0.0
-        self._partitions = 0
+        self._partition_count = 0
         self._subscription = Subscription(
             consumer,
             {entry.key: entry.text for entry in entries},
@@ -274,13 +274,13 @@ class _Test:
         return format_time(self._options.date_format, datetime.now(UTC).astimezone())
 
     def _on_assign(self, partitions: Sequence[TopicPartition]) -> None:
-        if not self._partitions:
+        if not self._partition_count:
             now_s = time.monotonic()
             self._rebalance_s += now_s - self._idle_since_s
             self._idle_since_s = now_s
-        self._partitions += len(partitions)
+        self._partition_count += len(partitions)
 
     def _on_revoke(self, partitions: Sequence[TopicPartition]) -> None:
-        self._partitions -= len(partitions)
-        if not self._partitions:
+        self._partition_count -= len(partitions)
+        if not self._partition_count:
             self._idle_since_s = time.monotonic()

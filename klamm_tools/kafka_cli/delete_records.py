@@ -27,9 +27,9 @@ def main() -> None:
 
 def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
-    to = _offsets(options.offset_json_file)
+    before_offsets = _offsets(options.offset_json_file)
     print("Executing records delete operation")
-    command.request(options, lambda client: _delete(client, to))
+    command.request(options, lambda client: _delete(client, before_offsets))
     return 0
 
 
@@ -82,11 +82,11 @@ def _expect(value: object, kind: type[Any], name: str) -> None:
         raise ToolError(f"Expected {name}, received {json.dumps(value)}")
 
 
-async def _delete(client: "KafkaClient", to: "dict[TopicPartition, int]") -> None:
+async def _delete(client: "KafkaClient", before_offsets: "dict[TopicPartition, int]") -> None:
     from klamm_tools.admin_client import offsets
     from klamm_tools.admin_client.error_descriptions import java_text
 
-    deleted = await offsets.delete_records(client, to)
+    deleted = await offsets.delete_records(client, before_offsets)
     print("Records delete operation completed:")
     for (topic, partition), result in deleted.items():
         if isinstance(result, ApiError):

@@ -53,9 +53,11 @@ def _parser() -> SubcommandParser:
         "share.version and eligible.leader.replicas.version are always on.",
         epilog="Example: kafka-features --bootstrap-server localhost:9092 describe",
     )
-    nodes = parser.add_mutually_exclusive_group().add_argument
-    nodes("--bootstrap-server", help="The brokers to connect to: host:port,…")
-    nodes("--bootstrap-controller", help="Klamm's controllers to connect to: host:port,…")
+    add_bootstrap_option = parser.add_mutually_exclusive_group().add_argument
+    add_bootstrap_option("--bootstrap-server", help="The brokers to connect to: host:port,…")
+    add_bootstrap_option(
+        "--bootstrap-controller", help="Klamm's controllers to connect to: host:port,…"
+    )
     parser.add_argument(
         "--command-config", metavar="FILE", help="A Kafka client configuration file."
     )

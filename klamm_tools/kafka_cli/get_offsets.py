@@ -99,9 +99,9 @@ def _simple_filter(topic: str | None, partitions: str | None) -> Filter:
             "--partitions expects a comma separated list of numeric partition ids, but received: "
             f"{partitions}"
         )
-    wanted = set(map(int, texts))
+    indexes = set(map(int, texts))
     return lambda topic, index: (
-        pattern.fullmatch(topic) is not None and (not wanted or index in wanted)
+        pattern.fullmatch(topic) is not None and (not indexes or index in indexes)
     )
 
 
@@ -112,10 +112,10 @@ def _rule(text: str) -> Filter:
     topic, only, first, end = parts.groups()
     pattern = topic_pattern(topic or ".*")
     if only:
-        wanted = range(int(only), int(only) + 1)
+        indexes = range(int(only), int(only) + 1)
     else:
-        wanted = range(int(first or 0), int(end) if end else 2**31)
-    return lambda topic, index: pattern.fullmatch(topic) is not None and index in wanted
+        indexes = range(int(first or 0), int(end) if end else 2**31)
+    return lambda topic, index: pattern.fullmatch(topic) is not None and index in indexes
 
 
 async def _print(
@@ -133,9 +133,9 @@ async def _print(
     ]
     if not partitions:
         raise ToolError("Could not match any topic-partitions with the specified filters")
-    found = await offsets.find_with_errors(client, partitions, timestamp)
-    for topic, index in sorted(found, key=str):
-        offset = found[TopicPartition(topic, index)]
+    results = await offsets.find_with_errors(client, partitions, timestamp)
+    for topic, index in sorted(results, key=str):
+        offset = results[TopicPartition(topic, index)]
         if isinstance(offset, ApiError):
             command.print_stderr(
                 f"Skip getting offsets for topic-partition {topic}-{index} due to error: "

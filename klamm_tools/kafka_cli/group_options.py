@@ -67,9 +67,9 @@ def check_available(parser: ToolParser, options: Namespace) -> None:
 
 def warn_of_ignored(parser: ToolParser, options: Namespace, scenarios: Scenarios) -> None:
     """Say which options have no effect with the action, or with the other options."""
-    of_reset = (*scenarios, "all-topics", "dry-run", "execute", "export")
+    reset_options = (*scenarios, "all-topics", "dry-run", "execute", "export")
     needs = {
-        **dict.fromkeys(of_reset, ("reset-offsets",)),
+        **dict.fromkeys(reset_options, ("reset-offsets",)),
         "topic": ("reset-offsets", "delete-offsets"),
         "group": ("describe", "delete", "reset-offsets", "delete-offsets"),
         "all-groups": ("describe", "delete", "reset-offsets"),

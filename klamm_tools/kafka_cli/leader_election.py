@@ -116,8 +116,8 @@ def _partitions(options: Namespace) -> list[TopicPartition]:
         raise ToolError(
             'Each of "partitions" must be {"topic": "orders", "partition": 1}'
         ) from error
-    if twice := {partition for partition in partitions if partitions.count(partition) > 1}:
-        names = ", ".join(sorted(map(str, twice)))
+    if duplicates := {partition for partition in partitions if partitions.count(partition) > 1}:
+        names = ", ".join(sorted(map(str, duplicates)))
         raise ToolError(f"Replica election data contains duplicate partitions: [{names}]")
     return partitions
 
@@ -145,14 +145,14 @@ def _print(results: "dict[TopicPartition, ApiError | None]", kind: str) -> int:
         names = ", ".join(elected)
         print(f"Successfully completed leader election ({kind}) for partitions {names}")
     errors = {partition: error for partition, error in results.items() if error is not None}
-    needless = [
+    not_needed = [
         str(partition)
         for partition, error in errors.items()
         if error.code is ErrorCode.ELECTION_NOT_NEEDED
     ]
-    if needless:
-        print(f"Valid replica already elected for partitions {', '.join(needless)}")
-    failed = {name: error for name, error in errors.items() if str(name) not in needless}
+    if not_needed:
+        print(f"Valid replica already elected for partitions {', '.join(not_needed)}")
+    failed = {name: error for name, error in errors.items() if str(name) not in not_needed}
     for partition, error in failed.items():
         print(
             f"Error completing leader election ({kind}) for partition: {partition}: "

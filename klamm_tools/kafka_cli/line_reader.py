@@ -57,7 +57,7 @@ class LineReader:
             )
         }
         null = properties.get("null.marker")
-        _check_difference(texts, null)
+        _check_distinct(texts, null)
         self._null = None if null is None else null.encode()
         self._key_separator = texts["key.separator"].encode()
         self._headers_delimiter = texts["headers.delimiter"].encode()
@@ -97,8 +97,8 @@ class LineReader:
     def _split(
         self, line: bytes, separator: bytes, name: str, number: int
     ) -> tuple[bytes | None, bytes]:
-        first, is_there, rest = line.partition(separator)
-        if is_there:
+        first, has_separator, rest = line.partition(separator)
+        if has_separator:
             return first, rest
         if self._ignores_errors:
             return None, line
@@ -107,8 +107,8 @@ class LineReader:
     def _headers(self, text: bytes, number: int) -> Headers:
         headers: Headers = []
         for pair in self._headers_separator.split(text):
-            name, is_there, value = pair.partition(self._header_key_separator)
-            if not is_there and not self._ignores_errors:
+            name, has_separator, value = pair.partition(self._header_key_separator)
+            if not has_separator and not self._ignores_errors:
                 raise ToolError(
                     f"{_EXCEPTION}No header key separator found in pair '{_text(pair)}' on line "
                     f"number {number}"
@@ -118,7 +118,7 @@ class LineReader:
                     f"{_EXCEPTION}Header keys should not be equal to the null marker "
                     f"'{_text(name)}' as they can't be null"
                 )
-            headers.append((_text(name), self._unless_null(value) if is_there else None))
+            headers.append((_text(name), self._unless_null(value) if has_separator else None))
         return headers
 
     def _unless_null(self, value: bytes | None) -> bytes | None:
@@ -144,14 +144,18 @@ def is_true(text: str | None) -> bool:
     return text is not None and text.strip().lower() == "true"
 
 
-def _check_difference(texts: Mapping[str, str], null: str | None) -> None:
+def _check_distinct(texts: Mapping[str, str], null: str | None) -> None:
     delimiter = "headers.delimiter"
     separator = "headers.separator"
-    of_key = "headers.key.separator"
-    for one, other in ((delimiter, separator), (delimiter, of_key), (separator, of_key)):
+    key_separator = "headers.key.separator"
+    for one, other in (
+        (delimiter, separator),
+        (delimiter, key_separator),
+        (separator, key_separator),
+    ):
         if texts[one] == texts[other]:
             raise ToolError(f"{_EXCEPTION}{one} and {other} may not be equal")
-    for name in ("key.separator", separator, delimiter, of_key):
+    for name in ("key.separator", separator, delimiter, key_separator):
         if texts[name] == null:
             raise ToolError(f"{_EXCEPTION}null.marker and {name} may not be equal")
 

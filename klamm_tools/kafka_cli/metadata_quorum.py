@@ -28,7 +28,7 @@ COLUMNS = (
     "LastCaughtUpTimestamp",
     "Status",
 )
-_IS_VALID = "Is this a valid controller configuration file?"
+_CONFIG_HINT = "Is this a valid controller configuration file?"
 
 
 def main() -> None:
@@ -116,17 +116,17 @@ def status(quorum: "Quorum") -> str:
     """A summary, including the voter that is furthest behind."""
     state = quorum.state
     leader = quorum.leader
-    last = min(state.current_voters, key=lambda voter: voter.log_end_offset)
+    slowest = min(state.current_voters, key=lambda voter: voter.log_end_offset)
     lag_ms = 0
-    if last.log_end_offset < leader.log_end_offset:
-        times = leader.last_caught_up_timestamp, last.last_caught_up_timestamp
+    if slowest.log_end_offset < leader.log_end_offset:
+        times = leader.last_caught_up_timestamp, slowest.last_caught_up_timestamp
         lag_ms = times[0] - times[1] if min(times) >= 0 else -1
     rows = {
         "ClusterId": quorum.cluster_id,
         "LeaderId": state.leader_id,
         "LeaderEpoch": state.leader_epoch,
         "HighWatermark": state.high_watermark,
-        "MaxFollowerLag": leader.log_end_offset - last.log_end_offset,
+        "MaxFollowerLag": leader.log_end_offset - slowest.log_end_offset,
         "MaxFollowerLagTimeMs": lag_ms,
         "CurrentVoters": _nodes(quorum, state.current_voters),
         "CurrentObservers": _nodes(quorum, state.observers),
@@ -205,21 +205,21 @@ def _add(options: Namespace) -> None:
             await add_voter(client, node_id, directory_id, listeners)
 
         command.request_quorum(options, add)
-    done = "DRY RUN of adding" if options.dry_run else "Added"
+    verb = "DRY RUN of adding" if options.dry_run else "Added"
     print(
-        f"{done} controller {node_id} with directory id {format_uuid(directory_id)} and endpoints: "
+        f"{verb} controller {node_id} with directory id {format_uuid(directory_id)} and endpoints: "
         f"{', '.join(map(_address, listeners))}"
     )
 
 
 def _node_id(config: Mapping[str, str]) -> int:
     if "node.id" not in config:
-        raise ToolError(f"node.id not found in configuration file. {_IS_VALID}")
+        raise ToolError(f"node.id not found in configuration file. {_CONFIG_HINT}")
     if not config["node.id"].isdecimal():
-        raise ToolError(f"node.id was negative in configuration file. {_IS_VALID}")
+        raise ToolError(f"node.id was negative in configuration file. {_CONFIG_HINT}")
     if "controller" not in config.get("process.roles", ""):
         raise ToolError(
-            f"process.roles did not contain 'controller' in configuration file. {_IS_VALID}"
+            f"process.roles did not contain 'controller' in configuration file. {_CONFIG_HINT}"
         )
     return int(config["node.id"])
 
@@ -231,7 +231,7 @@ def _directory_id(config: Mapping[str, str]) -> "UUID":
 
     path = config.get("metadata.log.dir") or config.get("log.dirs", "").split(",")[0]
     if not path:
-        raise ToolError(f"Neither metadata.log.dir nor log.dirs were found. {_IS_VALID}")
+        raise ToolError(f"Neither metadata.log.dir nor log.dirs were found. {_CONFIG_HINT}")
     # Unlike Apache Kafka, Klamm gives each role of a node its own directory.
     if Path(path, "controller", "meta.properties").exists():
         path = str(Path(path, "controller"))
@@ -251,22 +251,22 @@ def _listeners(config: Mapping[str, str]) -> "list[Listener]":
     from klamm.protocol.messages.add_raft_voter import Listener
 
     if "controller.listener.names" not in config:
-        raise ToolError(f"controller.listener.names was not found. {_IS_VALID}")
+        raise ToolError(f"controller.listener.names was not found. {_CONFIG_HINT}")
     names = tuple(name.strip().upper() for name in config["controller.listener.names"].split(","))
-    found = {}
+    listeners_by_name = {}
     for key in ("listeners", "advertised.listeners"):
         texts = [text.strip() for text in config.get(key, "").split(",")]
-        of_controller = tuple(text for text in texts if text.partition(":")[0].upper() in names)
+        controller_texts = tuple(text for text in texts if text.partition(":")[0].upper() in names)
         try:
-            for listener in parse_listeners(of_controller, {}, names):
-                found[listener.name] = Listener(
+            for listener in parse_listeners(controller_texts, {}, names):
+                listeners_by_name[listener.name] = Listener(
                     name=listener.name, host=listener.host or "localhost", port=listener.port
                 )
         except ValueError as error:
             raise ToolError(f"{key} {error}") from error
-    if missing := [name for name in names if name not in found]:
+    if missing := [name for name in names if name not in listeners_by_name]:
         raise ToolError(f"Cannot find information about controller listener name: {missing[0]}")
-    return [found[name] for name in names]
+    return [listeners_by_name[name] for name in names]
 
 
 def _remove(options: Namespace) -> None:
@@ -289,8 +289,8 @@ def _remove(options: Namespace) -> None:
             await remove_voter(client, node_id, directory_id)
 
         command.request_quorum(options, remove)
-    done = "DRY RUN of removing" if options.dry_run else "Removed"
-    print(f"{done} KRaft controller {node_id} with directory id {text}")
+    verb = "DRY RUN of removing" if options.dry_run else "Removed"
+    print(f"{verb} KRaft controller {node_id} with directory id {text}")
 
 
 _RUN = {"describe": _describe, "add-controller": _add, "remove-controller": _remove}

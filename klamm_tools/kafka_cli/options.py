@@ -26,11 +26,11 @@ _MESSAGES = (
 )
 """Kafka's equivalents of argparse's messages."""
 
-_FOR_ZOOKEEPER = ("zookeeper", "authorizer-properties")
+_ZOOKEEPER_OPTIONS = ("zookeeper", "authorizer-properties")
 """Options from older Kafka releases, which many scripts still use."""
 
 
-class _Once(argparse.Action):
+class _StoreOnce(argparse.Action):
     """Stores the value of an option that may be set only once."""
 
     def __call__(
@@ -56,7 +56,7 @@ class ToolParser(argparse.ArgumentParser):
             add_help=False,
             formatter_class=argparse.RawDescriptionHelpFormatter,
         )
-        self.register("action", None, _Once)
+        self.register("action", None, _StoreOnce)
         self.add_argument("--help", action="help", help="Print this help.")
         self.add_argument(
             "--version", action="version", version=KAFKA_VERSION, help="Print Kafka's version."
@@ -84,32 +84,32 @@ class ToolParser(argparse.ArgumentParser):
         arguments = list(arguments)
         if not arguments:
             self.fail(f"{self.description}")
-        words, others = self._sort_words(arguments)
+        words, stray_words = self._split_arguments(arguments)
         options = self.parse_args(words)
-        for word in others:
+        for word in stray_words:
             # Leave out the value, which may be part of a password.
             name, equals, _ = word.partition("=")
             no_effect(f"'{name}{equals and '=…'}'", "it is neither an option nor an option's value")
         return options
 
-    def _sort_words(self, arguments: Sequence[str]) -> tuple[list[str], list[str]]:
+    def _split_arguments(self, arguments: Sequence[str]) -> tuple[list[str], list[str]]:
         """The options as `--name` or `--name=value`, and the words that belong to no option.
 
         argparse alone would refuse these words, options with one dash, and values that begin with a
         dash. Kafka's parser accepts all of them.
         """
         words: list[str] = []
-        others: list[str] = []
+        stray_words: list[str] = []
         left = list(arguments)
         while left:
             word = left.pop(0)
             if word == "--":
-                return words, others + left
+                return words, stray_words + left
             if not _is_option(word):
-                others.append(word)
+                stray_words.append(word)
                 continue
             name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
-            option = self._find(name)
+            option = self._resolve_option(name)
             count = self._option_string_actions[option].nargs
             if equals:
                 words.append(f"{option}={value}")
@@ -117,22 +117,22 @@ class ToolParser(argparse.ArgumentParser):
                 words.append(f"{option}={left.pop(0)}")
             else:
                 words.append(option)
-        return words, others
+        return words, stray_words
 
-    def _find(self, name: str) -> str:
+    def _resolve_option(self, name: str) -> str:
         """Resolve an option's name or abbreviation. Exits unless exactly one option matches."""
         known = self._option_string_actions
         if f"--{name}" in known:
             return f"--{name}"
-        if name in _FOR_ZOOKEEPER:
+        if name in _ZOOKEEPER_OPTIONS:
             self.fail(
                 f"{name} is not a recognized option, as in Kafka 4: use --bootstrap-server with "
                 "the address of a running broker instead, such as localhost:9092."
             )
-        found = [option for option in known if option.startswith(f"--{name}")]
-        if len(found) != 1:
+        matches = [option for option in known if option.startswith(f"--{name}")]
+        if len(matches) != 1:
             self.fail(f"{name} is not a recognized option")
-        return found[0]
+        return matches[0]
 
     def error(self, message: str) -> NoReturn:
         """Called by argparse."""

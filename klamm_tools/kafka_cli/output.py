@@ -38,12 +38,12 @@ def print_rows(
     `widths` gives the minimum width of some columns. The others have WIDTH.
     """
     texts = [titles, *(["-" if cell is None else str(cell) for cell in row] for row in rows)]
-    columns = [
+    column_widths = [
         max(widths.get(title, WIDTH), *(len(row[index]) for row in texts))
         for index, title in enumerate(titles)
     ]
     for row in texts:
-        cells = (f"{cell:{width}}" for cell, width in zip(row, columns, strict=True))
+        cells = (f"{cell:{width}}" for cell, width in zip(row, column_widths, strict=True))
         print(f"\n{' '.join(cells).rstrip()}", end="")
     print()
 

@@ -38,7 +38,7 @@ def run(arguments: Sequence[str]) -> int:
         parser.print_help()
         return 0
     options = parser.parse_args(arguments)
-    _check(parser, options)
+    _check_options(parser, options)
     entries = _properties(options)
     properties = {entry.key: entry.text for entry in entries}
     servers = options.bootstrap_server or properties.get("bootstrap.servers")
@@ -47,9 +47,9 @@ def run(arguments: Sequence[str]) -> int:
     records = _records(options, Random(options.random_seed))
     with (
         command.Signals() as signals,
-        TopicProducer(entries, servers, options.topic, signals) as sending,
+        TopicProducer(entries, servers, options.topic, signals) as topic_producer,
     ):
-        test = _Test(options, sending, is_transactional="transactional.id" in properties)
+        test = _PerfTest(options, topic_producer, is_transactional="transactional.id" in properties)
         try:
             test.run(records)
         except KafkaException as error:
@@ -115,7 +115,7 @@ def _parser() -> SubcommandParser:
     return parser
 
 
-def _check(parser: SubcommandParser, options: Namespace) -> None:
+def _check_options(parser: SubcommandParser, options: Namespace) -> None:
     """Exit if options are wrong. Moves the values of old options to the new ones."""
     for name in (
         "num-records",
@@ -255,23 +255,23 @@ class Stats:
         )
 
     def _means(self, now_s: float) -> tuple[float, float, float]:
-        length_s = max(now_s - self.began_s, 0.001)
+        elapsed_s = max(now_s - self.began_s, 0.001)
         mean_ms = self._total_ms / max(self.count, 1)
-        return self.count / length_s, self._bytes / BYTES_PER_MB / length_s, mean_ms
+        return self.count / elapsed_s, self._bytes / BYTES_PER_MB / elapsed_s, mean_ms
 
 
-class _Test:
+class _PerfTest:
     """Sends the records, and prints a line at each reporting interval."""
 
     def __init__(
-        self, options: Namespace, sending: TopicProducer, *, is_transactional: bool
+        self, options: Namespace, topic_producer: TopicProducer, *, is_transactional: bool
     ) -> None:
         self._options = options
-        self._sending = sending
+        self._topic_producer = topic_producer
         self._is_transactional = is_transactional
-        self._transaction_s: float | None = None
+        self._transaction_began_s: float | None = None
         """When the open transaction began."""
-        self._all = self._window = Stats(0)
+        self._total = self._window = Stats(0)
         self._steady: Stats | None = None
 
     def run(self, records: Iterator[Record]) -> None:
@@ -281,54 +281,57 @@ class _Test:
             KafkaException: A transaction has failed. And the errors of `TopicProducer.send`.
         """
         options = self._options
-        sending = self._sending
+        topic_producer = self._topic_producer
         if self._is_transactional:
-            sending.wait_for(sending.producer.init_transactions)
+            topic_producer.wait_for(topic_producer.producer.init_transactions)
         if options.warmup_records > 0:
             print(
                 f"Warmup first {options.warmup_records} records. Steady state results will print "
                 "after the complete test summary."
             )
         began_s = time.monotonic()
-        self._all = Stats(began_s, options.num_records)
+        self._total = Stats(began_s, options.num_records)
         self._window = Stats(began_s)
-        on_success = self._counter(None)
+        on_success = self._success_callback(None)
         transaction_s = (options.transaction_duration_ms or TRANSACTION_MS) / 1_000
         for number, record in enumerate(records):
             if number == options.warmup_records > 0:
                 self._steady = Stats(time.monotonic(), options.num_records - number)
-                on_success = self._counter(self._steady)
+                on_success = self._success_callback(self._steady)
             while (early_s := began_s + number / options.throughput - time.monotonic()) > 0:
-                sending.poll(min(early_s, POLL_S))
-            if self._is_transactional and self._transaction_s is None:
-                sending.producer.begin_transaction()
-                self._transaction_s = time.monotonic()
-            sending.send(record, on_success)
-            sending.poll(0)
-            if self._transaction_s and time.monotonic() - self._transaction_s >= transaction_s:
+                topic_producer.poll(min(early_s, POLL_S))
+            if self._is_transactional and self._transaction_began_s is None:
+                topic_producer.producer.begin_transaction()
+                self._transaction_began_s = time.monotonic()
+            topic_producer.send(record, on_success)
+            topic_producer.poll(0)
+            if (
+                self._transaction_began_s
+                and time.monotonic() - self._transaction_began_s >= transaction_s
+            ):
                 self._commit()
-        if self._transaction_s is not None:
+        if self._transaction_began_s is not None:
             self._commit()
 
     def print_totals(self) -> None:
         """Call this when all records have their results."""
         now_s = time.monotonic()
-        print(self._all.summary(now_s))
+        print(self._total.summary(now_s))
         if self._steady is not None:
             print(self._steady.summary(now_s, "steady state records"))
 
     def _commit(self) -> None:
-        self._sending.flush()
-        self._sending.wait_for(self._sending.producer.commit_transaction)
-        self._transaction_s = None
+        self._topic_producer.flush()
+        self._topic_producer.wait_for(self._topic_producer.producer.commit_transaction)
+        self._transaction_began_s = None
 
-    def _counter(self, steady: Stats | None) -> Callable[[Message], None]:
+    def _success_callback(self, steady: Stats | None) -> Callable[[Message], None]:
         interval_s = self._options.reporting_interval / 1_000
 
         def on_success(message: Message) -> None:
             latency_ms = (message.latency() or 0) * 1_000
             size = len(message)
-            self._all.add(latency_ms, size)
+            self._total.add(latency_ms, size)
             self._window.add(latency_ms, size)
             if steady is not None:
                 steady.add(latency_ms, size)

@@ -118,11 +118,11 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     add("--timeout", type=int, metavar="MS", help="How long to wait for log directory moves.")
     add("--bootstrap-controller", metavar="HOST:PORT,…", help="Not supported.")
     options = parser.parse(arguments)
-    _check(parser, options)
+    _check_options(parser, options)
     return options
 
 
-def _check(parser: ToolParser, options: Namespace) -> None:
+def _check_options(parser: ToolParser, options: Namespace) -> None:
     actions = [action for action in ACTIONS if is_set(options, action)]
     if len(actions) != 1:
         parser.fail(
@@ -140,8 +140,10 @@ def _check(parser: ToolParser, options: Namespace) -> None:
     if not options.bootstrap_server:
         parser.fail("Please specify either --bootstrap-server or --bootstrap-controller")
     parser.require(options, *_REQUIRED[action])
-    every = {name for names in (*_REQUIRED.values(), *_PERMITTED.values()) for name in names}
-    for name in sorted(every - {*_REQUIRED[action], *_PERMITTED[action]}):
+    action_options = {
+        name for names in (*_REQUIRED.values(), *_PERMITTED.values()) for name in names
+    }
+    for name in sorted(action_options - {*_REQUIRED[action], *_PERMITTED[action]}):
         if is_set(options, name):
             parser.fail(f'Option "[{name}]" can\'t be used with action "[{action}]"')
 
@@ -180,19 +182,19 @@ async def _assignment(
     Raises:
         ApiError: A topic does not exist.
     """
-    wanted = sorted(set(topics))
-    if not wanted:
+    topic_names = sorted(set(topics))
+    if not topic_names:
         return {}
-    found: dict[TopicPartition, list[int]] = {}
-    for topic in (await client.metadata(wanted)).topics:
+    assignment: dict[TopicPartition, list[int]] = {}
+    for topic in (await client.metadata(topic_names)).topics:
         if topic.error_code:
             message = f"Topic {topic.name} not found."
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
         for partition in topic.partitions:
-            found[TopicPartition(str(topic.name), partition.partition_index)] = (
+            assignment[TopicPartition(str(topic.name), partition.partition_index)] = (
                 partition.replica_nodes
             )
-    return found
+    return assignment
 
 
 async def _log_dirs(
@@ -203,11 +205,15 @@ async def _log_dirs(
 
     replicas = [
         Replica(*partition, broker)
-        for partition, replicas in assignment.items()
-        for broker in replicas
+        for partition, brokers in assignment.items()
+        for broker in brokers
     ]
-    found = await log_dirs(client, replicas)
-    return {replica: dirs.current for replica, dirs in found.items() if dirs.current is not None}
+    dirs_by_replica = await log_dirs(client, replicas)
+    return {
+        replica: dirs.current
+        for replica, dirs in dirs_by_replica.items()
+        if dirs.current is not None
+    }
 
 
 async def _execute(client: "KafkaClient", options: Namespace) -> None:
@@ -224,35 +230,35 @@ async def _execute(client: "KafkaClient", options: Namespace) -> None:
             "the current reassignment."
         )
     live = await client.brokers()
-    wanted = dict(plan.partitions)
+    targets = dict(plan.partitions)
     if unknown := [
-        broker for replicas in wanted.values() for broker in replicas if broker not in live
+        broker for replicas in targets.values() for broker in replicas if broker not in live
     ]:
         raise ToolError(f"Unknown broker id {unknown[0]}")
-    every = await _assignment(client, (partition.topic for partition in wanted))
-    if missing := [str(partition) for partition in wanted if partition not in every]:
+    topic_assignment = await _assignment(client, (partition.topic for partition in targets))
+    if missing := [str(partition) for partition in targets if partition not in topic_assignment]:
         message = f"Unable to find partition: {', '.join(missing)}"
         raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
-    current = {partition: every[partition] for partition in wanted}
+    current = {partition: topic_assignment[partition] for partition in targets}
     print("Current partition replica assignment\n")
     print(reassignment_files.encode(current, await _log_dirs(client, current)))
     print("\nSave this to use as the --reassignment-json-file option during rollback")
-    await _limit(client, options, plan, current)
-    refused = await reassignments.alter(
+    await _apply_throttles(client, options, plan, current)
+    errors = await reassignments.alter(
         client,
-        wanted,
+        targets,
         allow_replication_factor_change=not options.disallow_replication_factor_change,
     )
-    if refused:
-        raise ToolError(f"Error reassigning partition(s):\n{_reasons(refused)}")
+    if errors:
+        raise ToolError(f"Error reassigning partition(s):\n{_reasons(errors)}")
     print(
-        f"Successfully started partition reassignment{_plural(wanted)} for "
-        f"{','.join(map(str, sorted(wanted)))}"
+        f"Successfully started partition reassignment{_plural(targets)} for "
+        f"{','.join(map(str, sorted(targets)))}"
     )
     await _move_log_dirs(client, plan.log_dirs, options.timeout)
 
 
-async def _limit(
+async def _apply_throttles(
     client: "KafkaClient",
     options: Namespace,
     plan: "Plan",
@@ -289,7 +295,7 @@ async def _limit(
 
 
 async def _move_log_dirs(
-    client: "KafkaClient", wanted: "Mapping[Replica, str]", timeout_ms: int | None
+    client: "KafkaClient", target_dirs: "Mapping[Replica, str]", timeout_ms: int | None
 ) -> None:
     """Start to move replicas to other directories. Waits for those that are not there yet."""
     import asyncio
@@ -298,24 +304,25 @@ async def _move_log_dirs(
     from klamm_tools.admin_client.reassignments import move_log_dirs
 
     clock = SystemClock()
-    limit_ms = clock.monotonic_ms() + (LOG_DIR_TIMEOUT_MS if timeout_ms is None else timeout_ms)
-    left = dict(wanted)
-    while left:
-        refused = await move_log_dirs(client, left)
-        for replica, error in refused.items():
+    deadline_ms = clock.monotonic_ms() + (LOG_DIR_TIMEOUT_MS if timeout_ms is None else timeout_ms)
+    pending = dict(target_dirs)
+    while pending:
+        errors = await move_log_dirs(client, pending)
+        for replica, error in errors.items():
             if error.code is not ErrorCode.REPLICA_NOT_AVAILABLE:
                 raise ToolError(f"Failed to alter dir for {replica}")
-        for replica in sorted(left.keys() - refused.keys(), key=_by_broker):
+        for replica in sorted(pending.keys() - errors.keys(), key=_by_broker):
             print(
-                f"Successfully started moving log directory to {left.pop(replica)} for replica "
+                f"Successfully started moving log directory to {pending.pop(replica)} for replica "
                 f"{replica.topic}-{replica.partition} with broker {replica.broker} "
             )
-        if not left:
+        if not pending:
             return
-        if clock.monotonic_ms() >= limit_ms:
-            names = ",".join(map(str, sorted(left, key=_by_broker)))
+        if clock.monotonic_ms() >= deadline_ms:
+            names = ",".join(map(str, sorted(pending, key=_by_broker)))
             raise ToolError(
-                f"Timed out before log directory move{_plural(left)} could be started for: {names}"
+                f"Timed out before log directory move{_plural(pending)} could be started for: "
+                f"{names}"
             )
         await asyncio.sleep(LOG_DIR_PAUSE_S)
 
@@ -325,52 +332,52 @@ async def _verify(client: "KafkaClient", options: Namespace) -> None:
 
     plan = _plan(options)
     ongoing = await reassignments.ongoing(client)
-    others = {partition.topic for partition, _ in plan.partitions if partition not in ongoing}
+    idle_topics = {partition.topic for partition, _ in plan.partitions if partition not in ongoing}
     current: dict[TopicPartition, Sequence[int]] = {}
-    for topic in (await client.metadata(sorted(others))).topics if others else ():
+    for topic in (await client.metadata(sorted(idle_topics))).topics if idle_topics else ():
         for partition_data in topic.partitions:
             current[TopicPartition(str(topic.name), partition_data.partition_index)] = (
                 partition_data.replica_nodes
             )
     print("Status of partition reassignment:")
-    for partition, wanted in sorted(plan.partitions):
+    for partition, target in sorted(plan.partitions):
         replicas = current.get(partition, [])
         if partition in ongoing:
             print(f"Reassignment of partition {partition} is still in progress.")
-        elif list(replicas) == list(wanted):
+        elif list(replicas) == list(target):
             print(f"Reassignment of partition {partition} is completed.")
         else:
             print(
                 f"There is no active reassignment of partition {partition}, but replica set is "
-                f"{','.join(map(str, replicas))} rather than {','.join(map(str, wanted))}."
+                f"{','.join(map(str, replicas))} rather than {','.join(map(str, target))}."
             )
     dirs = await reassignments.log_dirs(client, plan.log_dirs)
     states = [
-        _state(replica, plan.log_dirs[replica], dirs.get(replica))
+        _log_dir_move_status(replica, plan.log_dirs[replica], dirs.get(replica))
         for replica in sorted(plan.log_dirs, key=_by_broker)
     ]
     print("\n".join(states))
-    is_moving = any(found.future is not None for found in dirs.values())
+    is_moving = any(log_dirs.future is not None for log_dirs in dirs.values())
     if not ongoing and not is_moving and not options.preserve_throttles:
         await _remove_throttles(client, plan)
 
 
-def _state(replica: "Replica", wanted: str, found: "LogDirs | None") -> str:
+def _log_dir_move_status(replica: "Replica", target: str, log_dirs: "LogDirs | None") -> str:
     """The progress of a move to another log directory."""
     partition = f"Partition {replica.topic}-{replica.partition}"
-    if found is None:
+    if log_dirs is None:
         return (
             f"{partition} is not found in any live log dir on broker {replica.broker}. There is "
             "likely an offline log directory on the broker."
         )
-    if found.future == wanted:
+    if log_dirs.future == target:
         return f"Reassignment of replica {replica} is still in progress."
     on_broker = f"{partition} on broker {replica.broker} is"
-    if found.future is not None:
-        return f"{on_broker} being moved to log dir {found.future} instead of {wanted}."
-    if found.current == wanted:
+    if log_dirs.future is not None:
+        return f"{on_broker} being moved to log dir {log_dirs.future} instead of {target}."
+    if log_dirs.current == target:
         return f"Reassignment of replica {replica} completed successfully."
-    return f"{on_broker} not being moved from log dir {found.current} to {wanted}."
+    return f"{on_broker} not being moved from log dir {log_dirs.current} to {target}."
 
 
 async def _cancel(client: "KafkaClient", options: Namespace) -> None:
@@ -380,11 +387,10 @@ async def _cancel(client: "KafkaClient", options: Namespace) -> None:
     ongoing = await reassignments.ongoing(client)
     active = sorted(partition for partition, _ in plan.partitions if partition in ongoing)
     if active:
-        refused = await reassignments.alter(client, dict.fromkeys(active))
-        if refused:
+        errors = await reassignments.alter(client, dict.fromkeys(active))
+        if errors:
             raise ToolError(
-                f"Error cancelling partition reassignment{_plural(refused)} for:\n"
-                f"{_reasons(refused)}"
+                f"Error cancelling partition reassignment{_plural(errors)} for:\n{_reasons(errors)}"
             )
         print(
             f"Successfully cancelled partition reassignment{_plural(active)} for: "
@@ -394,9 +400,9 @@ async def _cancel(client: "KafkaClient", options: Namespace) -> None:
         print("None of the specified partition reassignments are active.")
     dirs = await reassignments.log_dirs(client, plan.log_dirs)
     moving = {
-        replica: found.current
-        for replica, found in dirs.items()
-        if found.future is not None and found.current is not None
+        replica: log_dirs.current
+        for replica, log_dirs in dirs.items()
+        if log_dirs.future is not None and log_dirs.current is not None
     }
     if moving:
         await _move_log_dirs(client, moving, options.timeout)
@@ -410,7 +416,7 @@ async def _remove_throttles(client: "KafkaClient", plan: "Plan") -> None:
     from klamm_tools.admin_client.reassignments import remove_throttles
 
     live = await client.brokers()
-    brokers = sorted({*live, *(broker for _, partition in plan.partitions for broker in partition)})
+    brokers = sorted({*live, *(broker for _, replicas in plan.partitions for broker in replicas)})
     topics = sorted({partition.topic for partition, _ in plan.partitions})
     names = ",".join(map(str, brokers))
     print(f"Clearing broker-level throttles on broker{_plural(brokers)} {names}")
@@ -441,9 +447,9 @@ def _plan(options: Namespace) -> "Plan":
     return reassignment_files.read_plan(command.read_text(options.reassignment_json_file))
 
 
-def _reasons(refused: "Mapping[TopicPartition, ApiError]") -> str:
+def _reasons(errors: "Mapping[TopicPartition, ApiError]") -> str:
     return "\n".join(
-        f"{partition}: {command.text_of(error)}" for partition, error in sorted(refused.items())
+        f"{partition}: {command.text_of(error)}" for partition, error in sorted(errors.items())
     )
 
 

@@ -36,8 +36,8 @@ def read_topics(text: str, broker_list: str) -> tuple[list[int], list[str]]:
         brokers = [int(broker) for broker in broker_list.split(",")]
     except ValueError:
         raise ToolError(f"--broker-list must look like 1,2,…, got {broker_list}") from None
-    if twice := _duplicates(brokers):
-        raise ToolError(f"Broker list contains duplicate entries: [{_join(twice)}]")
+    if duplicates := _duplicates(brokers):
+        raise ToolError(f"Broker list contains duplicate entries: [{_join(duplicates)}]")
     topics = [str(_field(entry, "topic", str)) for entry in _entries(text, "topics")]
     if repeated := _duplicates(topics):
         raise ToolError(
@@ -81,9 +81,9 @@ def check(plan: Plan) -> None:
         raise ToolError("Partition reassignment list cannot be empty")
     if any(not replicas for _, replicas in plan.partitions):
         raise ToolError("Partition replica list cannot be empty")
-    if twice := _duplicates(partition for partition, _ in plan.partitions):
+    if duplicates := _duplicates(partition for partition, _ in plan.partitions):
         raise ToolError(
-            f"Partition reassignment contains duplicate topic partitions: {_join(twice, ',')}"
+            f"Partition reassignment contains duplicate topic partitions: {_join(duplicates, ',')}"
         )
     repeated = [
         f"{partition} contains multiple entries for {_join(brokers, ',')}"

@@ -26,7 +26,7 @@ PROPERTIES = (
 )
 """The properties of the first two formatters. The others have none."""
 
-_DESERIALIZERS = "org.apache.kafka.common.serialization."
+_DESERIALIZER_PACKAGE = "org.apache.kafka.common.serialization."
 _EXCEPTION = "org.apache.kafka.common.errors.SerializationException: "
 """Kafka's tool prints it before these messages."""
 _TIMESTAMP_TYPES = {1: b"CreateTime:", 2: b"LogAppendTime:"}
@@ -67,14 +67,14 @@ def formatter(class_name: str, properties: Mapping[str, str]) -> Column:
 def _columns(properties: Mapping[str, str]) -> list[Column]:
     null = properties.get("null.literal", "null").encode()
 
-    def text_of(what: str) -> Callable[[bytes | None], bytes]:
-        deserialize = _deserializer(properties.get(f"{what}.deserializer"))
+    def text_of(part_name: str) -> Callable[[bytes | None], bytes]:
+        deserialize = _deserializer(properties.get(f"{part_name}.deserializer"))
         return lambda value: null if value is None else deserialize(value)
 
     key = text_of("key")
     value = text_of("value")
     header = text_of("headers")
-    between = properties.get("headers.separator", ",").encode()
+    headers_separator = properties.get("headers.separator", ",").encode()
 
     def headers(message: Message) -> bytes:
         pairs = headers_of(message)
@@ -82,7 +82,7 @@ def _columns(properties: Mapping[str, str]) -> list[Column]:
             return b"UNREADABLE_HEADERS"
         if not pairs:
             return b"NO_HEADERS"
-        return between.join([name.encode() + b":" + header(text) for name, text in pairs])
+        return headers_separator.join([name.encode() + b":" + header(text) for name, text in pairs])
 
     columns: dict[str, Column] = {
         "timestamp": _timestamp,
@@ -121,10 +121,10 @@ def _deserializer(class_name: str | None) -> Deserializer:
     """
     if class_name is None:
         return bytes
-    found = _OF_CLASSES.get(class_name.removeprefix(_DESERIALIZERS))
-    if found is None:
+    deserializer = _DESERIALIZER_BY_CLASS.get(class_name.removeprefix(_DESERIALIZER_PACKAGE))
+    if deserializer is None:
         raise _unsupported(class_name)
-    return found
+    return deserializer
 
 
 def _unsupported(class_name: str) -> ToolError:
@@ -191,7 +191,7 @@ PLAIN_MAX = 1e7
 """Java prints other numbers with an exponent."""
 FLOAT_DIGITS_MAX = 10
 
-_OF_CLASSES: dict[str, Deserializer] = {
+_DESERIALIZER_BY_CLASS: dict[str, Deserializer] = {
     **dict.fromkeys(
         (f"{name}Deserializer" for name in ("String", "ByteArray", "Bytes", "ByteBuffer")), bytes
     ),

@@ -27,29 +27,31 @@ async def run(client: "KafkaClient", options: Namespace, names: Iterable[str]) -
     """
     from klamm_tools.admin_client import groups
 
-    found: dict[str, dict[TopicPartition, int]] = {}
+    offsets_by_group: dict[str, dict[TopicPartition, int]] = {}
     for name in names:
         state = await _state(client, name)
         if state in ("Empty", "Dead"):
             committed = await groups.fetch_offsets(client, name)
-            before = {partition: offset for partition, (offset, _) in committed.items()}
-            found[name] = await new_offsets(client, options, name, before)
+            current_offsets = {partition: offset for partition, (offset, _) in committed.items()}
+            offsets_by_group[name] = await new_offsets(client, options, name, current_offsets)
             if options.execute:
-                await groups.commit(client, name, found[name])
+                await groups.commit(client, name, offsets_by_group[name])
         else:
             print_error(
                 f"Assignments can only be reset if the group '{name}' is inactive, but the current "
                 f"state is {state}."
             )
-            found[name] = {}
-    print_offsets(options, found)
+            offsets_by_group[name] = {}
+    print_offsets(options, offsets_by_group)
 
 
-def print_offsets(options: Namespace, found: "Mapping[str, Mapping[TopicPartition, int]]") -> None:
+def print_offsets(
+    options: Namespace, offsets_by_group: "Mapping[str, Mapping[TopicPartition, int]]"
+) -> None:
     """Print the new offsets of groups as a table, or with --export as CSV."""
     rows = [
         (name, topic, partition, offset)
-        for name, offsets in found.items()
+        for name, offsets in offsets_by_group.items()
         for (topic, partition), offset in sorted(offsets.items())
     ]
     if options.export:
@@ -76,7 +78,7 @@ async def new_offsets(
     client: "KafkaClient",
     options: Namespace,
     name: str,
-    before: "Mapping[TopicPartition, int | None]",
+    current_offsets: "Mapping[TopicPartition, int | None]",
 ) -> "dict[TopicPartition, int]":
     """The offsets that the options want for a group.
 
@@ -84,7 +86,7 @@ async def new_offsets(
         client: A client of the cluster.
         options: One of the modes in `SCENARIOS`, and the topics.
         name: The group's id.
-        before: Its current offsets, with None for assigned partitions that have no offset.
+        current_offsets: Its current offsets, with None for assigned partitions that have no offset.
 
     Raises:
         ToolError: An option is wrong.
@@ -98,9 +100,11 @@ async def new_offsets(
             print_error(f"No reset plan for group {name} found.")
         return await _clamp(client, plan or {})
     time_ms = _time_ms(options)
-    committed = {partition: offset for partition, offset in before.items() if offset is not None}
+    committed = {
+        partition: offset for partition, offset in current_offsets.items() if offset is not None
+    }
     if options.all_topics:
-        partitions = list(before)
+        partitions = list(current_offsets)
     else:
         partitions = [
             partition for text in options.topic for partition in await partitions_of(client, text)
@@ -117,13 +121,13 @@ async def new_offsets(
         shifted = {partition: committed[partition] + options.shift_by for partition in partitions}
         return await _clamp(client, shifted)
     if time_ms is not None:
-        found, without = await offsets.at_time(client, partitions, time_ms)
-        for topic, partition in without:
+        offsets_at_time, without_record = await offsets.at_time(client, partitions, time_ms)
+        for topic, partition in without_record:
             print(
                 f"\nWarn: Partition {partition} from topic {topic} is empty. Falling back to "
                 "latest known offset."
             )
-        return found
+        return offsets_at_time
     if options.to_earliest:
         return await offsets.find(client, partitions, Timestamp.EARLIEST)
     known = committed if options.to_current else {}
@@ -132,14 +136,14 @@ async def new_offsets(
 
 
 async def _clamp(
-    client: "KafkaClient", wanted: "dict[TopicPartition, int]"
+    client: "KafkaClient", requested: "dict[TopicPartition, int]"
 ) -> "dict[TopicPartition, int]":
     """These offsets, or the nearest ones in the log, with a warning."""
     from klamm_tools.admin_client import offsets
 
-    found = await offsets.clamp(client, wanted)
-    for (topic, partition), offset in found.items():
-        old = wanted[TopicPartition(topic, partition)]
+    clamped = await offsets.clamp(client, requested)
+    for (topic, partition), offset in clamped.items():
+        old = requested[TopicPartition(topic, partition)]
         if old != offset:
             where = "higher than latest" if old > offset else "lower than earliest"
             log(
@@ -147,7 +151,7 @@ async def _clamp(
                 f"New offset ({old}) is {where} offset for topic partition {topic}-{partition}. "
                 f"Value will be set to {offset}.",
             )
-    return found
+    return clamped
 
 
 async def partitions_of(client: "KafkaClient", text: str) -> "list[TopicPartition]":

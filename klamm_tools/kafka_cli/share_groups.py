@@ -43,7 +43,7 @@ _WIDTHS = {
     "MEMBER-EPOCH": 13,
 }
 
-_OF_GROUP = frozenset(
+_GROUP_LEVEL_ERRORS = frozenset(
     {
         ErrorCode.INVALID_GROUP_ID,
         ErrorCode.GROUP_ID_NOT_FOUND,
@@ -158,15 +158,15 @@ def _check_reset(parser: ToolParser, options: Namespace) -> None:
 async def _list(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import share_groups
 
-    found = await share_groups.list_groups(client, options.states)
+    listed_groups = await share_groups.list_groups(client, options.states)
     if options.state is None:
-        for group in found:
+        for group in listed_groups:
             print(group.group_id)
         return
-    width = max([WIDTH, *(len(group.group_id) for group in found)])
+    width = max([WIDTH, *(len(group.group_id) for group in listed_groups)])
     for name, state in (
         ("GROUP", "STATE"),
-        *((group.group_id, group.group_state) for group in found),
+        *((group.group_id, group.group_state) for group in listed_groups),
     ):
         print(f"{name:{width}} {state}")
 
@@ -184,21 +184,21 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import share_groups
     from klamm_tools.admin_client.error_descriptions import java_text
 
-    found = []
+    descriptions = []
     try:
         for name in await _names(client, options):
             with group_options.describing(name, options):
-                found.append(await share_groups.describe(client, name))
+                descriptions.append(await share_groups.describe(client, name))
     except ApiError as error:
         raise ToolError(java_text(error)) from error
     if options.members:
-        for group in found:
+        for group in descriptions:
             _print_members(group, is_verbose=options.verbose)
     elif options.state is not None:
-        for group in found:
+        for group in descriptions:
             _print_state(group, is_verbose=options.verbose)
     else:
-        for group in found:
+        for group in descriptions:
             with group_options.describing(group.name, options):
                 await _print_offsets(client, group.name, is_verbose=options.verbose)
 
@@ -243,7 +243,7 @@ def _print_members(group: "Group", *, is_verbose: bool) -> None:
     rows = []
     for member in sorted(group.members, key=lambda member: member.id):
         topics = by_topic(member.partitions).items()
-        assigned = ";".join(f"{topic}:{','.join(map(str, rows))}" for topic, rows in topics)
+        assigned = ";".join(f"{topic}:{','.join(map(str, indexes))}" for topic, indexes in topics)
         epoch = [member.epoch] if is_verbose else []
         count = len(member.partitions)
         rows.append((group.name, member.id, member.host, member.client_id, count, *epoch, assigned))
@@ -272,7 +272,7 @@ async def _delete(client: "KafkaClient", options: Namespace) -> None:
         group.group_id: group.group_state for group in await share_groups.list_groups(client)
     }
     deleted: list[str] = []
-    refused: dict[str, str] = {}
+    failures: dict[str, str] = {}
     for name in state_of if options.all_groups else dict.fromkeys(options.group):
         try:
             if name not in state_of:
@@ -283,13 +283,13 @@ async def _delete(client: "KafkaClient", options: Namespace) -> None:
             await groups.delete(client, name)
             deleted.append(f"'{name}'")
         except ApiError as error:
-            refused[name] = java_text(error)
+            failures[name] = java_text(error)
     names = ", ".join(deleted)
-    if not refused:
+    if not failures:
         print(f"Deletion of requested share groups ({names}) was successful.")
         return
     print_error("Deletion of some share groups failed:")
-    for name, why in refused.items():
+    for name, why in failures.items():
         print(f"* Group '{name}' could not be deleted due to: {why}")
     if deleted:
         print(f"\nThese share groups were deleted successfully: {names}")
@@ -300,19 +300,19 @@ async def _reset(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.kafka_cli import reset_offsets
 
     (name,) = options.group
-    before: dict[TopicPartition, int | None] = {}
+    current_offsets: dict[TopicPartition, int | None] = {}
     try:
         if (await share_groups.describe(client, name)).members:
             raise _NotEmptyError(f"Share group '{name}' is not empty.")
         starts = await share_groups.offsets(client, name)
-        before = {partition: start and start.offset for partition, start in starts.items()}
+        current_offsets = {partition: start and start.offset for partition, start in starts.items()}
     except ApiError as error:
         if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
             raise
-    found = await reset_offsets.new_offsets(client, options, name, before)
+    new_offsets = await reset_offsets.new_offsets(client, options, name, current_offsets)
     if options.execute:
-        await share_groups.reset(client, name, found)
-    reset_offsets.print_offsets(options, {name: found})
+        await share_groups.reset(client, name, new_offsets)
+    reset_offsets.print_offsets(options, {name: new_offsets})
 
 
 async def _delete_offsets(client: "KafkaClient", options: Namespace) -> None:
@@ -324,7 +324,7 @@ async def _delete_offsets(client: "KafkaClient", options: Namespace) -> None:
     try:
         results = await share_groups.delete_offsets(client, name, sorted(set(options.topic)))
     except ApiError as error:
-        is_known = error.code in _OF_GROUP
+        is_known = error.code in _GROUP_LEVEL_ERRORS
         print_error(
             error.message if is_known else f"Encounter some unknown error: {java_text(error)}"
         )

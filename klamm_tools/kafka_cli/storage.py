@@ -49,29 +49,31 @@ def run(arguments: Sequence[str]) -> int:
 
 def _parser() -> SubcommandParser:
     parser = SubcommandParser("kafka-storage", description="The Kafka storage tool.")
-    tools = parser.add_subparsers(required=True, dest="command", metavar="COMMAND")
+    subparsers = parser.add_subparsers(required=True, dest="command", metavar="COMMAND")
     config = SubcommandParser(add_help=False)
     config.add_argument("--config", "-c", required=True, help="The node's configuration file.")
 
-    info = tools.add_parser("info", parents=[config], help="Show how a node is formatted.")
+    info = subparsers.add_parser("info", parents=[config], help="Show how a node is formatted.")
     info.set_defaults(run=_info)
-    format_ = tools.add_parser("format", parents=[config], help="Format the directories of a node.")
+    format_ = subparsers.add_parser(
+        "format", parents=[config], help="Format the directories of a node."
+    )
     format_.set_defaults(run=_format)
     _add_format_options(format_)
-    add_feature_commands(tools)
-    random = tools.add_parser("random-uuid", help="Print a new cluster id.")
+    add_feature_commands(subparsers)
+    random = subparsers.add_parser("random-uuid", help="Print a new cluster id.")
     random.set_defaults(run=_random_uuid)
     return parser
 
 
-def add_feature_commands(tools: "argparse._SubParsersAction[SubcommandParser]") -> None:
+def add_feature_commands(subparsers: "argparse._SubParsersAction[SubcommandParser]") -> None:
     """Add the subcommands that `kafka-features` has, too. They set the option `run`."""
-    versions = tools.add_parser("version-mapping", help="Show the features of a release.")
+    versions = subparsers.add_parser("version-mapping", help="Show the features of a release.")
     versions.set_defaults(run=_version_mapping)
     versions.add_argument(
         "--release-version", "-r", help=f"The release. Only {RELEASE} is supported."
     )
-    dependencies = tools.add_parser(
+    dependencies = subparsers.add_parser(
         "feature-dependencies", help="Show the dependencies of features."
     )
     dependencies.set_defaults(run=_feature_dependencies)
@@ -185,9 +187,9 @@ def _check_features(options: argparse.Namespace) -> None:
         ToolError: A release or a feature is unknown.
     """
     release = options.release_version
-    has_always = f"a new cluster has {METADATA_VERSION} {RELEASE}"
+    fixed_release_reason = f"a new cluster has {METADATA_VERSION} {RELEASE}"
     if release is not None and release != RELEASE and _KAFKA_RELEASE.fullmatch(release):
-        command.no_effect(f"--release-version {release}", has_always)
+        command.no_effect(f"--release-version {release}", fixed_release_reason)
     else:
         _check_release(release)
     for text in options.feature:
@@ -196,7 +198,7 @@ def _check_features(options: argparse.Namespace) -> None:
             state = "always on" if name in ALWAYS_ON else "not supported"
             command.no_effect(f"--feature {text}", f"this feature is {state} in Klamm")
         elif name == METADATA_VERSION and number.isdecimal() and int(number) != MAX_LEVELS[name]:
-            command.no_effect(f"--feature {text}", has_always)
+            command.no_effect(f"--feature {text}", fixed_release_reason)
         elif _feature(text)[1] != MAX_LEVELS[name]:
             raise ToolError(
                 f"A new cluster has {name}={MAX_LEVELS[name]}: UpdateFeatures changes it."
@@ -211,10 +213,10 @@ def _initial_controllers(
     Raises:
         ToolError, StartError: The options and the configuration do not fit together.
     """
-    begins = options.standalone or options.initial_controllers is not None
+    is_bootstrapping = options.standalone or options.initial_controllers is not None
     option = "--standalone" if options.standalone else "--initial-controllers"
     has_voters = bool(settings.members("controller.quorum.voters"))
-    if has_voters and begins:
+    if has_voters and is_bootstrapping:
         raise ToolError(
             f"You cannot specify controller.quorum.voters and format the node with {option}."
         )
@@ -222,7 +224,7 @@ def _initial_controllers(
         return None
     if options.no_initial_controllers:
         return ()
-    if not begins:
+    if not is_bootstrapping:
         raise ToolError(
             "Because controller.quorum.voters is not set on this controller, you must specify one "
             "of the following: --standalone, --initial-controllers, or --no-initial-controllers."
@@ -296,7 +298,7 @@ def _format_directories(
 
 def _info(options: argparse.Namespace) -> int:
     directories = node.data_directories(_settings(options)).values()
-    found = []
+    formatted = []
     problems = []
     for path in map(Path, directories):
         meta_path = path / META_PROPERTIES
@@ -305,10 +307,10 @@ def _info(options: argparse.Namespace) -> int:
         elif not meta_path.exists():
             problems.append(f"{path} is not formatted.")
         else:
-            found.append((path, parse_meta(meta_path, meta_path.read_bytes())))
-    if found:
-        _print_found("log directory", "log directories", [str(path) for path, _ in found])
-        meta = found[0][1]
+            formatted.append((path, parse_meta(meta_path, meta_path.read_bytes())))
+    if formatted:
+        _print_found("log directory", "log directories", [str(path) for path, _ in formatted])
+        meta = formatted[0][1]
         values = meta.encode().decode().splitlines()[:4]
         print(f"Found metadata: {{{', '.join(sorted(values))}}}\n")
     if problems:

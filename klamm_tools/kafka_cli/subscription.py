@@ -26,7 +26,7 @@ INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state")
 OnChange = Callable[[Sequence[TopicPartition]], None]
 
 
-def _nothing(_partitions: Sequence[TopicPartition]) -> None:
+def _ignore_partitions(_partitions: Sequence[TopicPartition]) -> None:
     """For callers that need not know of rebalances."""
 
 
@@ -40,8 +40,8 @@ class Subscription:
         *,
         topic: str | None,
         include: str | None,
-        on_assign: OnChange = _nothing,
-        on_revoke: OnChange = _nothing,
+        on_assign: OnChange = _ignore_partitions,
+        on_revoke: OnChange = _ignore_partitions,
     ) -> None:
         """
         Args:
@@ -63,7 +63,7 @@ class Subscription:
         except re.error as error:
             raise ToolError(f"{include} is an invalid regex: {error}") from None
         hides_internal = is_true(properties.get("exclude.internal.topics", "true"))
-        self._hidden = INTERNAL if hides_internal else ()
+        self._excluded_topics = INTERNAL if hides_internal else ()
         self._reset_ms = reset_duration_ms(properties.get("auto.offset.reset", "").strip())
         strategy = properties.get("partition.assignment.strategy", "").partition(",")[0]
         protocol = properties.get("group.protocol", "").strip().lower()
@@ -74,13 +74,13 @@ class Subscription:
         if topic is not None:
             self._subscribe([topic])
 
-    def poll(self, most: int) -> list[Message]:
-        """Return at most `most` records and errors, or none if none arrive within POLL_S."""
+    def poll(self, max_records: int) -> list[Message]:
+        """Return at most `max_records` records and errors, or none if none arrive within POLL_S."""
         self._refresh()
         first = self._consumer.poll(POLL_S)
         if first is None:
             return []
-        return [first, *(self._consumer.consume(most - 1, 0) if most > 1 else ())]
+        return [first, *(self._consumer.consume(max_records - 1, 0) if max_records > 1 else ())]
 
     def _refresh(self) -> None:
         """Subscribe to new topics that match. librdkafka's own expressions differ from Java's."""
@@ -92,14 +92,14 @@ class Subscription:
             names = self._consumer.list_topics(timeout=POLL_S).topics
         except KafkaException:
             return  # `clients.Errors` logs the reason.
-        topics = sorted(filter(self._pattern.fullmatch, names.keys() - self._hidden))
+        topics = sorted(filter(self._pattern.fullmatch, names.keys() - self._excluded_topics))
         if topics and topics != self._topics:
             self._subscribe(topics)
 
     def _subscribe(self, topics: list[str]) -> None:
         self._topics = topics
         self._consumer.subscribe(
-            topics, on_assign=self._assign, on_revoke=lambda _, lost: self._on_revoke(lost)
+            topics, on_assign=self._assign, on_revoke=lambda _, revoked: self._on_revoke(revoked)
         )
 
     def _assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:

@@ -19,11 +19,11 @@ from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.line_reader import Record, is_true
 
 POLL_S = 0.2
-SILENCE_S = 2.0
+FLUSH_STALL_S = 2.0
 """How long to wait for the next acknowledgement after Ctrl-C."""
 PAUSE_S = 0.01
 """How long to wait when librdkafka's queue is full, or the topic has no leader yet."""
-CALL_S = 2.0
+CALL_TIMEOUT_S = 2.0
 """The timeout for one call that waits for metadata or a coordinator. Python notices Ctrl-C only
 when the call returns."""
 REFRESH_S = 5.0
@@ -36,7 +36,7 @@ BY_KEY = -1
 """librdkafka chooses the partition."""
 
 _ROUND_ROBIN = "RoundRobinPartitioner"
-_NOT_YET = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE)
+_RETRIABLE_METADATA_ERRORS = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE)
 
 
 class Partitioner:
@@ -148,10 +148,10 @@ class TopicProducer:
             before = len(self.producer)
             pauses = 0
             while left := self.producer.flush(POLL_S):
-                has_ended = self._signals.status is not None
-                pauses = pauses + 1 if has_ended and left >= before else 0
+                is_interrupted = self._signals.status is not None
+                pauses = pauses + 1 if is_interrupted and left >= before else 0
                 before = left
-                if pauses * POLL_S >= SILENCE_S:
+                if pauses * POLL_S >= FLUSH_STALL_S:
                     command.log("ERROR", f"{left} records were not acknowledged")
                     return
 
@@ -166,7 +166,7 @@ class TopicProducer:
         while True:
             try:
                 with self._signals.postponed():
-                    call(CALL_S)
+                    call(CALL_TIMEOUT_S)
             except KafkaException as error:
                 self.poll(PAUSE_S)
                 self._errors.check()
@@ -193,11 +193,11 @@ class TopicProducer:
             elif on_success is not None:
                 on_success(message)
 
-        why_not = None if self._partitions else self._wait_for_topic()
-        if why_not is None:
-            why_not = self._queue(record, on_delivery)
-        if why_not is not None:
-            self._fail(why_not, record)
+        failure = None if self._partitions else self._wait_for_topic()
+        if failure is None:
+            failure = self._queue(record, on_delivery)
+        if failure is not None:
+            self._fail(failure, record)
         if self._is_synchronous:
             self.flush()
             if self._failure is not None:
@@ -232,10 +232,14 @@ class TopicProducer:
         """Wait until the topic's partitions are known. Otherwise returns the error."""
         end_s = time.monotonic() + self._block_ms / 1_000
         while (left_s := end_s - time.monotonic()) > 0:
-            error = self._refresh(min(left_s, CALL_S))
+            error = self._refresh(min(left_s, CALL_TIMEOUT_S))
             if self._partitions:
                 return None
-            if error is not None and error.code() > 0 and error.code() not in _NOT_YET:
+            if (
+                error is not None
+                and error.code() > 0
+                and error.code() not in _RETRIABLE_METADATA_ERRORS
+            ):
                 return clients.text_of(error)
             self.poll(PAUSE_S)
             self._errors.check()
@@ -246,7 +250,7 @@ class TopicProducer:
 
     def _available(self) -> list[int]:
         if time.monotonic() >= self._refreshed_s + REFRESH_S:
-            self._refresh(CALL_S)
+            self._refresh(CALL_TIMEOUT_S)
         return self._partitions
 
     def _refresh(self, timeout_s: float) -> KafkaError | None:
@@ -261,8 +265,10 @@ class TopicProducer:
         finally:
             self._refreshed_s = time.monotonic()
         (topic,) = topics.values()
-        led = [index for index, partition in topic.partitions.items() if partition.leader >= 0]
-        self._partitions = sorted(led or topic.partitions) or self._partitions
+        with_leader = [
+            index for index, partition in topic.partitions.items() if partition.leader >= 0
+        ]
+        self._partitions = sorted(with_leader or topic.partitions) or self._partitions
         reason: KafkaError | None = topic.error
         return reason
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from klamm_tools.admin_client.topics import Partition, Topic
 
 ACTIONS = ("create", "list", "alter", "describe", "delete")
-STATES = (
+STATE_OPTIONS = (
     "under-replicated-partitions",
     "unavailable-partitions",
     "under-min-isr-partitions",
@@ -31,9 +31,9 @@ INTERNAL = frozenset({"__consumer_offsets", "__transaction_state", "__share_grou
 
 REPLICATION_FACTOR_MAX = 32_767
 
-_PAGE = "partition-size-limit-per-response"
+_PAGE_SIZE_OPTION = "partition-size-limit-per-response"
 
-_COLLISION = (
+_COLLISION_WARNING = (
     "WARNING: Due to limitations in metric names, topics with a period ('.') or underscore ('_') "
     "could collide. To avoid issues it is best to use either, but not both."
 )
@@ -87,10 +87,10 @@ def _parser() -> ToolParser:
         action="store_true",
         help="Describe only topics that override a config.",
     )
-    for state in STATES:
+    for state in STATE_OPTIONS:
         add(f"--{state}", action="store_true", help=f"Describe only {state.replace('-', ' ')}.")
     add(
-        f"--{_PAGE}",
+        f"--{_PAGE_SIZE_OPTION}",
         type=int,
         metavar="N",
         help="Describe at most this many partitions per request.",
@@ -126,7 +126,7 @@ def _check_combinations(parser: ToolParser, options: Namespace) -> None:
         ("partitions", {"alter", "create"}),
         ("replication-factor", {"create"}),
         ("replica-assignment", {"alter", "create"}),
-        *((state, {"describe"}) for state in STATES),
+        *((state, {"describe"}) for state in STATE_OPTIONS),
         ("topics-with-overrides", {"describe"}),
         ("if-exists", {"alter", "delete", "describe"}),
         ("if-not-exists", {"create"}),
@@ -135,13 +135,13 @@ def _check_combinations(parser: ToolParser, options: Namespace) -> None:
         parser.forbid(options, option, *(action for action in ACTIONS if action not in allowed))
     if options.create:
         parser.forbid(options, "replica-assignment", "partitions", "replication-factor")
-    for state in STATES:
-        parser.forbid(options, state, *(set(STATES) - {state}), "topics-with-overrides")
-    parser.warn_without(options, dict.fromkeys(("topic-id", _PAGE), ("describe",)))
+    for state in STATE_OPTIONS:
+        parser.forbid(options, state, *(set(STATE_OPTIONS) - {state}), "topics-with-overrides")
+    parser.warn_without(options, dict.fromkeys(("topic-id", _PAGE_SIZE_OPTION), ("describe",)))
     if options.describe:
         parser.warn_with(options, "topic-id", "topic", "exclude-internal")
-        if is_set(options, _PAGE) and options.partition_size_limit_per_response < 1:
-            command.no_effect(f"--{_PAGE}", "it must be at least 1")
+        if is_set(options, _PAGE_SIZE_OPTION) and options.partition_size_limit_per_response < 1:
+            command.no_effect(f"--{_PAGE_SIZE_OPTION}", "it must be at least 1")
             options.partition_size_limit_per_response = None
 
 
@@ -150,7 +150,7 @@ async def _create(client: "KafkaClient", options: Namespace) -> None:
 
     configs = dict(_config(text) for text in options.config or ())
     if "." in options.topic or "_" in options.topic:
-        print(_COLLISION)
+        print(_COLLISION_WARNING)
     partitions = options.partitions
     replicas = options.replication_factor
     if replicas is not None and not 1 <= replicas <= REPLICATION_FACTOR_MAX:
@@ -196,10 +196,12 @@ def _assignment(text: str | None) -> list[list[int]]:
                 f"--replica-assignment must look like 1:2,2:3,…, got {replicas!r}"
             ) from None
         if len(set(brokers)) < len(brokers):
-            twice = ",".join(
+            duplicates = ",".join(
                 sorted({str(broker) for broker in brokers if brokers.count(broker) > 1})
             )
-            raise ToolError(f"Partition replica lists may not contain duplicate entries: {twice}")
+            raise ToolError(
+                f"Partition replica lists may not contain duplicate entries: {duplicates}"
+            )
         assignment.append(brokers)
         if len(brokers) != len(assignment[0]):
             raise ToolError(f"Partition {partition} has different replication factor: {brokers}")
@@ -255,16 +257,20 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
     else:
         names = await _names(client, options)
     limit = options.partition_size_limit_per_response or topics.PARTITIONS_PER_RESPONSE
-    found = await topics.describe(client, names, limit)
-    of_topics = await configs.describe_topics(client, names) if names else {}
+    descriptions = await topics.describe(client, names, limit)
+    configs_by_topic = await configs.describe_topics(client, names) if names else {}
     moves = await _reassignments(client)
     live = set(await client.brokers())
-    for topic in found:
+    for topic in descriptions:
         name = str(topic.name)
         _print_topic(
             topic,
-            {partition: move for (of_topic, partition), move in moves.items() if of_topic == name},
-            of_topics[name],
+            {
+                partition: move
+                for (move_topic, partition), move in moves.items()
+                if move_topic == name
+            },
+            configs_by_topic[name],
             live,
             options,
         )
@@ -302,7 +308,7 @@ async def _names_by_id(client: "KafkaClient", options: Namespace) -> list[str]:
 def _print_topic(
     topic: "Topic",
     moves: "dict[int, OngoingPartitionReassignment]",
-    of_topic: "Iterable[Config]",
+    topic_configs: "Iterable[Config]",
     live: set[int],
     options: Namespace,
 ) -> None:
@@ -311,22 +317,26 @@ def _print_topic(
     from klamm_tools.admin_client.configs import ConfigSource
 
     partitions = sorted(topic.partitions, key=lambda partition: partition.partition_index)
-    own = [config for config in of_topic if config.config_source != ConfigSource.DEFAULT_CONFIG]
-    is_filtered = any(is_set(options, state) for state in STATES)
-    if not is_filtered and (own or not options.topics_with_overrides):
+    overrides = [
+        config for config in topic_configs if config.config_source != ConfigSource.DEFAULT_CONFIG
+    ]
+    is_filtered = any(is_set(options, state) for state in STATE_OPTIONS)
+    if not is_filtered and (overrides or not options.topics_with_overrides):
         first = partitions[0]
         print(
             f"Topic: {topic.name}",
             f"TopicId: {format_uuid(topic.topic_id)}",
             f"PartitionCount: {len(partitions)}",
             f"ReplicationFactor: {_replication_factor(first, moves.get(first.partition_index))}",
-            f"Configs: {','.join(f'{config.name}={config.value}' for config in own)}",
+            f"Configs: {','.join(f'{config.name}={config.value}' for config in overrides)}",
             sep="\t",
         )
     if options.topics_with_overrides:
         return
     min_isr_key = TOPIC_KEYS["min.insync.replicas"]
-    min_isr_text = next(str(config.value) for config in of_topic if config.name == min_isr_key.name)
+    min_isr_text = next(
+        str(config.value) for config in topic_configs if config.name == min_isr_key.name
+    )
     min_isr = min_isr_key.parse_integer(min_isr_text)
     for partition in partitions:
         move = moves.get(partition.partition_index)

@@ -15,7 +15,7 @@ from klamm_tools.kafka_cli.output import table
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import Address, KafkaClient
 
-PRODUCERS = (
+PRODUCER_COLUMNS = (
     "ProducerId",
     "ProducerEpoch",
     "LatestCoordinatorEpoch",
@@ -23,7 +23,7 @@ PRODUCERS = (
     "LastTimestamp",
     "CurrentTransactionStartOffset",
 )
-TRANSACTION = (
+TRANSACTION_COLUMNS = (
     "CoordinatorId",
     "TransactionalId",
     "ProducerId",
@@ -34,7 +34,7 @@ TRANSACTION = (
     "TransactionDurationMs",
     "TopicPartitions",
 )
-HANGING = (
+HANGING_COLUMNS = (
     "Topic",
     "Partition",
     "ProducerId",
@@ -57,16 +57,16 @@ def main() -> None:
 
 def run(arguments: Sequence[str]) -> int:
     options = _parser().parse_args(arguments)
-    work, what = _RUN[options.command]
-    _check(options)
+    work, action_text = _RUN[options.command]
+    _check_options(options)
     try:
         command.request(options, lambda client: work(client, options))
     except ToolError:
         raise
     except KlammError as error:
         raise ToolError(
-            f"Failed to {what.format_map(vars(options))}: {command.text_of(error)}. Enable debug "
-            "logging for additional detail."
+            f"Failed to {action_text.format_map(vars(options))}: {command.text_of(error)}. "
+            "Enable debug logging for additional detail."
         ) from error
     return 0
 
@@ -132,7 +132,7 @@ def _parser() -> SubcommandParser:
     return parser
 
 
-def _check(options: Namespace) -> None:
+def _check_options(options: Namespace) -> None:
     """Check the options of the command.
 
     Raises:
@@ -165,10 +165,10 @@ def _check(options: Namespace) -> None:
 async def _list(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import transactions
 
-    found = await transactions.list_transactions(
+    listings = await transactions.list_transactions(
         client, duration_ms=options.duration_filter, pattern=options.transactional_id_pattern
     )
-    print(table(("TransactionalId", "Coordinator", "ProducerId", "TransactionState"), found))
+    print(table(("TransactionalId", "Coordinator", "ProducerId", "TransactionState"), listings))
 
 
 async def _describe(client: "KafkaClient", options: Namespace) -> None:
@@ -193,7 +193,7 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
         *times,
         ",".join(partitions),
     )
-    print(table(TRANSACTION, [row]))
+    print(table(TRANSACTION_COLUMNS, [row]))
 
 
 async def _describe_producers(client: "KafkaClient", options: Namespace) -> None:
@@ -201,7 +201,7 @@ async def _describe_producers(client: "KafkaClient", options: Namespace) -> None
 
     partition = TopicPartition(options.topic, options.partition)
     broker = await _broker(client, options.broker_id)
-    found = (await transactions.producers(client, [partition], broker))[partition]
+    producers = (await transactions.producers(client, [partition], broker))[partition]
     rows = [
         (
             producer.producer_id,
@@ -211,9 +211,9 @@ async def _describe_producers(client: "KafkaClient", options: Namespace) -> None
             producer.last_timestamp,
             "None" if producer.current_txn_start_offset < 0 else producer.current_txn_start_offset,
         )
-        for producer in found
+        for producer in producers
     ]
-    print(table(PRODUCERS, rows))
+    print(table(PRODUCER_COLUMNS, rows))
 
 
 async def _abort(client: "KafkaClient", options: Namespace) -> None:
@@ -242,7 +242,7 @@ async def _find_hanging(client: "KafkaClient", options: Namespace) -> None:
 
     broker = await _broker(client, options.broker_id)
     now_ms = _now_ms()
-    found = await transactions.hanging(
+    hanging = await transactions.hanging(
         client,
         await _partitions(client, options),
         now_ms - options.max_transaction_timeout * MS_PER_MINUTE,
@@ -258,9 +258,9 @@ async def _find_hanging(client: "KafkaClient", options: Namespace) -> None:
             transaction.producer.last_timestamp,
             (now_ms - transaction.producer.last_timestamp) // MS_PER_MINUTE,
         )
-        for transaction in found
+        for transaction in hanging
     ]
-    print(table(HANGING, rows))
+    print(table(HANGING_COLUMNS, rows))
 
 
 async def _partitions(client: "KafkaClient", options: Namespace) -> "list[TopicPartition]":

@@ -359,7 +359,7 @@ class _Leader:
 
         async def states_at(broker: Address) -> list[str]:
             try:
-                response = await self._client.send(broker, request, replaceable=True)
+                response = await self._client.send(broker, request, fail_fast=True)
             except KlammError:  # Only the coordinator has to respond.
                 return []
             return [listed.transaction_state for listed in response.transaction_states]

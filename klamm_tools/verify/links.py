@@ -25,7 +25,7 @@ from klamm.protocol.messages.produce import (
 from klamm.storage.record_batch import build_batch, iter_batches, verify_checksum
 from klamm.storage.records import CorruptBatchError, NewRecord
 from klamm_tools.admin_client.kafka_client import Address, KafkaClient, by_partition, check
-from klamm_tools.admin_client.records import LEADERS_VERSION
+from klamm_tools.admin_client.records import LEADER_ONLY_FETCH_VERSION
 from klamm_tools.verify.topic import MARKER_KEY
 
 FETCH_WAIT_MS = 500
@@ -105,7 +105,7 @@ class Links:
             min_bytes=1,
             topics=[FetchTopic(topic=self.topic, partitions=[partition])],
         )
-        version = LEADERS_VERSION if broker_id == self.leader_id else _BY_NAME_VERSION_MAX
+        version = LEADER_ONLY_FETCH_VERSION if broker_id == self.leader_id else _BY_NAME_VERSION_MAX
         response = await self.client.send(self.live[broker_id], request, version_max=version)
         check(response)
         if not response.responses:  # A quota has throttled the request (KIP-219).

@@ -53,7 +53,7 @@ def updates(record: "pb.MetadataRecord", topics: Mapping[bytes, str]) -> Iterato
             partitions = record.partition.partitions
             yield Topic(name), Attribute.PARTITION_COUNT, partitions[-1].partition + 1
             for partition in partitions:
-                yield from _whole_partition(name, partition, partition.leader)
+                yield from _partition_values(name, partition, partition.leader)
         case "partition_change":
             yield from _changed_partitions(record.partition_change, topics)
         case "remove_topic":
@@ -67,7 +67,7 @@ def updates(record: "pb.MetadataRecord", topics: Mapping[bytes, str]) -> Iterato
             block = record.producer_ids
             yield Broker(block.broker_id), Attribute.NEXT_PRODUCER_ID, block.next_producer_id
         case "config" | "client_quota" | "access_control_entry" | "user_scram_credential":
-            yield from _setting(from_proto(record))
+            yield from _setting_updates(from_proto(record))
 
 
 def topic_values(topic: "metadata_pb2.Topic") -> Iterator[Update]:
@@ -76,16 +76,16 @@ def topic_values(topic: "metadata_pb2.Topic") -> Iterator[Update]:
     for key, value in topic.configs.items():
         yield Topic(topic.name), key, value
     for partition in topic.partitions:
-        yield from _whole_partition(topic.name, partition, partition.leader_id)
+        yield from _partition_values(topic.name, partition, partition.leader_id)
 
 
-def _whole_partition(
-    topic: str, created: "pb.NewPartition | metadata_pb2.Partition", leader: int
+def _partition_values(
+    topic: str, state: "pb.NewPartition | metadata_pb2.Partition", leader: int
 ) -> Iterator[Update]:
-    partition = Partition(topic, created.partition)
+    partition = Partition(topic, state.partition)
     yield partition, Attribute.LEADER, leader
-    yield partition, Attribute.ISR, tuple(created.isr)
-    yield partition, Attribute.REPLICAS, tuple(created.replicas)
+    yield partition, Attribute.ISR, tuple(state.isr)
+    yield partition, Attribute.REPLICAS, tuple(state.replicas)
 
 
 def _changed_partitions(
@@ -105,7 +105,7 @@ def _changed_partitions(
             yield partition, LogEndOf(Broker(end.broker_id)), log_end_from_proto(end)
 
 
-def _setting(record: records.MetadataRecord) -> Iterator[Update]:
+def _setting_updates(record: records.MetadataRecord) -> Iterator[Update]:
     """Yield the update for a config, quota, ACL or password, leaving out any secret."""
     from klamm.config.dynamic_keys import redacted
 

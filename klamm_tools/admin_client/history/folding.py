@@ -53,19 +53,19 @@ def merged(run: Decision, later: Decision) -> Decision:
 @dataclass(slots=True, eq=False)
 class _Row:
     entry: Entry
-    is_taken: bool = False
+    is_emitted: bool = False
 
 
 @dataclass(slots=True, kw_only=True)
 class _Run:
     row: _Row
-    whole: Decision
+    all_changes: Decision
     """All changes of the run so far, merged."""
     arrived_ms: int
     """When the latest change was added, by the caller's clock."""
     shown_keys: set[Field]
     """The configs that the run's rows have mentioned."""
-    held: Decision | None = None
+    deferred: Decision | None = None
     """The changes that arrived after the run's row was taken, merged."""
 
 
@@ -89,28 +89,28 @@ class Folder:
         topic = configured_topic(entry)
         if topic is None or not isinstance(entry, Decision):
             for changed in changed_topics(entry) & self._runs.keys():
-                self._end(changed)
+                self._end_run(changed)
             self._rows.append(_Row(entry))
             return
         keys = {change.field for change in entry.changes}
         run = self._runs.get(topic)
-        if run is not None and continues(run.whole, entry):
-            if not run.row.is_taken or keys <= run.shown_keys:
+        if run is not None and continues(run.all_changes, entry):
+            if not run.row.is_emitted or keys <= run.shown_keys:
                 _extend(run, entry, now_ms)
                 return
             keys |= run.shown_keys
         if run is not None:
-            self._end(topic)
+            self._end_run(topic)
         row = _Row(entry)
         self._rows.append(row)
-        self._runs[topic] = _Run(row=row, whole=entry, arrived_ms=now_ms, shown_keys=keys)
+        self._runs[topic] = _Run(row=row, all_changes=entry, arrived_ms=now_ms, shown_keys=keys)
 
     def take_final(self) -> list[Entry]:
         """Remove and return the oldest entries, up to the first one that may still grow."""
         latest_ms = self._rows[-1].entry.at_ms if self._rows else 0
         for topic, run in list(self._runs.items()):
-            if run.held is None and latest_ms - run.whole.last_ms > REPEAT_GAP_MS:
-                self._end(topic)
+            if run.deferred is None and latest_ms - run.all_changes.last_ms > REPEAT_GAP_MS:
+                self._end_run(topic)
         growing = {run.row for run in self._runs.values()}
         entries = []
         while self._rows and self._rows[0] not in growing:
@@ -121,24 +121,24 @@ class Folder:
         """Remove and return all entries, including the repeats of runs that have ended by now."""
         for topic, run in list(self._runs.items()):
             if now_ms - run.arrived_ms > REPEAT_GAP_MS:
-                self._end(topic)
+                self._end_run(topic)
         rows = list(self._rows)
         self._rows.clear()
         for row in rows:
-            row.is_taken = True
+            row.is_emitted = True
         return [row.entry for row in rows]
 
-    def _end(self, topic: Topic) -> None:
-        held = self._runs.pop(topic).held
-        if held is not None:
-            self._rows.append(_Row(held))
+    def _end_run(self, topic: Topic) -> None:
+        deferred = self._runs.pop(topic).deferred
+        if deferred is not None:
+            self._rows.append(_Row(deferred))
 
 
 def _extend(run: _Run, change: Decision, now_ms: int) -> None:
-    run.whole = merged(run.whole, change)
+    run.all_changes = merged(run.all_changes, change)
     run.arrived_ms = now_ms
-    if run.row.is_taken:
-        run.held = change if run.held is None else merged(run.held, change)
+    if run.row.is_emitted:
+        run.deferred = change if run.deferred is None else merged(run.deferred, change)
     else:
-        run.row.entry = run.whole
+        run.row.entry = run.all_changes
         run.shown_keys.update(changed.field for changed in change.changes)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from klamm_tools.admin_client.history.node_events import NodeEvent, NodeFailures
 
-SILENCE_MS = 2_500
+OUTAGE_GAP_MS = 2_500
 """A gap in the log is an outage if it is this much longer than the interval of NoOp records. An
 ordinary failover is shorter."""
 
@@ -58,7 +58,7 @@ class Notice(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Loss:
+class _MajorityLoss:
     """A period without a majority, according to the node events."""
 
     began_ms: int
@@ -75,10 +75,10 @@ class Outages:
         self.unreachable: Notice | None = None
         """The UNREACHABLE notice, for as long as no active controller can be reached."""
         self._failures = NodeFailures()
-        self._losses = list[_Loss]()
+        self._losses = list[_MajorityLoss]()
         """The losses of the majority that no known commit has followed yet."""
         self._last_record_ms = 0
-        self._idle_ms: int | None = None
+        self._no_op_interval_ms: int | None = None
         """The interval between NoOp records, if seen. They can be disabled or crowded out."""
         self._epoch_has_no_op = False
         self._gap_ms: tuple[int, int] | None = None
@@ -90,7 +90,7 @@ class Outages:
         self._failures.apply(event)
         has_majority = self._failures.has_majority(self.voters)
         if had_majority and not has_majority:
-            self._losses.append(_Loss(event.at_ms))
+            self._losses.append(_MajorityLoss(event.at_ms))
             yield Notice(event.at_ms, Phase.MAJORITY_LOST)
         elif self._losses and has_majority and not had_majority:
             self._losses[-1].ended_ms = event.at_ms
@@ -106,12 +106,12 @@ class Outages:
             latest = losses[-1]
             is_back = latest.ended_ms is not None and latest.ended_ms <= at_ms
             # A controller that was started by hand has no event, but an election proves a majority.
-            if not is_back and not (is_election and at_ms > latest.began_ms + SILENCE_MS):
+            if not is_back and not (is_election and at_ms > latest.began_ms + OUTAGE_GAP_MS):
                 return  # The leader appended this record before it noticed the loss.
             del self._losses[: len(losses)]
-            is_exact = self._last_record_ms and (is_election or is_no_op or self._idle_ms)
+            is_exact = self._last_record_ms and (is_election or is_no_op or self._no_op_interval_ms)
             precision = Precision.EXACT if is_exact else Precision.UPPER_BOUND
-            yield self._end(losses[0].began_ms, at_ms, precision)
+            yield self._end_outage(losses[0].began_ms, at_ms, precision)
         elif self._last_record_ms:
             yield from self._check_gap(at_ms, is_election=is_election, is_no_op=is_no_op)
         self._last_record_ms = at_ms
@@ -138,26 +138,26 @@ class Outages:
 
     def _check_gap(self, at_ms: int, *, is_election: bool, is_no_op: bool) -> Iterator[Notice]:
         last_ms = self._last_record_ms
-        is_long = at_ms - last_ms > (self._idle_ms or 0) + SILENCE_MS
-        if is_long and is_election and self._idle_ms is None:
-            yield self._end(last_ms, at_ms, Precision.UPPER_BOUND)
+        is_long = at_ms - last_ms > (self._no_op_interval_ms or 0) + OUTAGE_GAP_MS
+        if is_long and is_election and self._no_op_interval_ms is None:
+            yield self._end_outage(last_ms, at_ms, Precision.UPPER_BOUND)
         elif is_long and (is_election or self._epoch_has_no_op):
             if self._gap_ms is None:
                 yield Notice(last_ms + 1, Phase.STALLED)
             self._gap_ms = (last_ms if self._gap_ms is None else self._gap_ms[0], at_ms)
         elif is_no_op:
-            self._idle_ms = at_ms - last_ms
+            self._no_op_interval_ms = at_ms - last_ms
             self._epoch_has_no_op = True
         if self._gap_ms is None:
             return
         began_ms, ended_ms = self._gap_ms
         if is_election:
-            yield self._end(began_ms, at_ms, Precision.ESTIMATE)
+            yield self._end_outage(began_ms, at_ms, Precision.ESTIMATE)
         # One record proves nothing: a leader that is resumed may append it without a majority.
-        elif not is_long and (is_no_op or at_ms > ended_ms + SILENCE_MS):
-            yield self._end(began_ms, ended_ms, Precision.ESTIMATE)
+        elif not is_long and (is_no_op or at_ms > ended_ms + OUTAGE_GAP_MS):
+            yield self._end_outage(began_ms, ended_ms, Precision.ESTIMATE)
 
-    def _end(self, began_ms: int, ended_ms: int, precision: Precision) -> Notice:
+    def _end_outage(self, began_ms: int, ended_ms: int, precision: Precision) -> Notice:
         self._gap_ms = None
         if self.unreachable is not None and self.unreachable.at_ms < ended_ms:
             self.unreachable = None

@@ -50,7 +50,7 @@ class Freshness(StrEnum):
     """No controller has returned any part of the log."""
 
 
-class _Part(NamedTuple):
+class _LogChunk(NamedTuple):
     """Consecutive records of the log."""
 
     events: "Sequence[pb.WatchEvent]"
@@ -138,38 +138,38 @@ class Reader:
     async def _batches(self, *, follow: bool) -> AsyncGenerator[_Batch, None]:
         """Yield the entries of `read`. At the end of the log, a batch that may be empty follows at
         least every POLL_INTERVAL_S."""
-        parts = self._parts(follow=follow)
-        seen = set[NodeEvent]()
+        chunks = self._chunks(follow=follow)
+        merged_events = set[NodeEvent]()
         is_at_end = False
 
-        async def receive() -> _Part | None:
-            return await anext(parts, None)
+        async def receive() -> _LogChunk | None:
+            return await anext(chunks, None)
 
         receiving = asyncio.create_task(receive())
         try:
             while True:
                 await asyncio.wait([receiving], timeout=POLL_INTERVAL_S if is_at_end else None)
-                has_part = receiving.done()
-                part = receiving.result() if has_part else _Part((), is_at_end=True)
-                if part is None:
+                has_chunk = receiving.done()
+                chunk = receiving.result() if has_chunk else _LogChunk((), is_at_end=True)
+                if chunk is None:
                     return
-                is_at_end = part.is_at_end
-                until_ms = part.events[-1].timestamp_ms if part.events else 0
-                unseen = (event for event in self._node_events() if event not in seen)
-                due = [event for event in unseen if is_at_end or event.at_ms <= until_ms]
-                seen.update(due)
-                entries = self.history.merge(part.events, due)
-                if has_part and is_at_end:
+                is_at_end = chunk.is_at_end
+                until_ms = chunk.events[-1].timestamp_ms if chunk.events else 0
+                new_events = (event for event in self._node_events() if event not in merged_events)
+                due = [event for event in new_events if is_at_end or event.at_ms <= until_ms]
+                merged_events.update(due)
+                entries = self.history.merge(chunk.events, due)
+                if has_chunk and is_at_end:
                     entries += self.history.outages.on_read(
                         round(1_000 * time.time()), is_confirmed=self._confirmed_end is not None
                     )
                 yield _Batch(entries, is_at_end)
-                if has_part:
+                if has_chunk:
                     receiving = asyncio.create_task(receive())
         finally:
             receiving.cancel()
 
-    async def _parts(self, *, follow: bool) -> AsyncIterator[_Part]:
+    async def _chunks(self, *, follow: bool) -> AsyncIterator[_LogChunk]:
         from klamm.rpc.status import CompactedError
 
         log_start_offset = Offset(0)
@@ -182,8 +182,8 @@ class Reader:
                     end = await self._find_end()
                 if log_start_offset > self._next_offset:
                     await self._start_at(log_start_offset)
-                async for part in self._watch(end, follow=follow):
-                    yield part
+                async for chunk in self._watch(end, follow=follow):
+                    yield chunk
             except CompactedError as error:
                 log_start_offset = error.first_offset
                 continue
@@ -194,7 +194,7 @@ class Reader:
                 will_retry = follow and self._confirmed_end is not None
                 self._confirmed_end = None
                 if not will_retry:
-                    yield _Part((), is_at_end=True)
+                    yield _LogChunk((), is_at_end=True)
                 if not follow and not isinstance(error, NoMetadataError):
                     raise
             if not follow:
@@ -202,7 +202,7 @@ class Reader:
             # Nothing announces that a controller is back, so poll.
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _watch(self, end: Offset, *, follow: bool) -> AsyncIterator[_Part]:
+    async def _watch(self, end: Offset, *, follow: bool) -> AsyncIterator[_LogChunk]:
         """Read the log up to `end`, or indefinitely when following an active controller."""
         is_stale = self._confirmed_end is None
         is_endless = follow and not is_stale
@@ -221,7 +221,7 @@ class Reader:
                 self._next_offset = min(self._next_offset, end)
                 events = [event for event in events if event.offset < end]
                 is_at_end = is_at_end or not events
-            yield _Part(events, is_at_end)
+            yield _LogChunk(events, is_at_end)
             if is_at_end and not is_endless:
                 return
 
@@ -232,10 +232,14 @@ class Reader:
         """
         from klamm.v1 import metadata_pb2 as pb
 
-        latest = await self._controllers.describe_features(pb.DescribeFeaturesRequest(), timeout_ms)
-        found = await self._controllers.find_controller(pb.FindControllerRequest(), timeout_ms)
-        self.history.set_voters(controller.node_id for controller in found.controllers)
-        self._confirmed_end = Offset(latest.header.offset)
+        features_response = await self._controllers.describe_features(
+            pb.DescribeFeaturesRequest(), timeout_ms
+        )
+        voters_response = await self._controllers.find_controller(
+            pb.FindControllerRequest(), timeout_ms
+        )
+        self.history.set_voters(controller.node_id for controller in voters_response.controllers)
+        self._confirmed_end = Offset(features_response.header.offset)
         return self._confirmed_end
 
     async def _find_end(self) -> Offset:

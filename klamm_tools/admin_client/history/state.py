@@ -77,7 +77,7 @@ class History:
 
     def partition_count(self, topic: str) -> int:
         """Return a topic's number of partitions, or 0 if the topic is unknown."""
-        fact = self._find(Topic(topic), Attribute.PARTITION_COUNT)
+        fact = self._find_fact(Topic(topic), Attribute.PARTITION_COUNT)
         return fact.value if fact is not None and isinstance(fact.value, int) else 0
 
     def explain(self, topic: str, partition: int | None = None) -> list[Fact]:
@@ -102,12 +102,12 @@ class History:
         self, events: "Sequence[pb.WatchEvent]", node_events: Iterable[NodeEvent]
     ) -> list[Entry]:
         """Consume the next log records and node events, and return their entries, oldest first."""
-        waiting = deque(sorted(node_events, key=lambda event: event.at_ms))
-        entries = list[Entry](waiting)
+        pending_node_events = deque(sorted(node_events, key=lambda event: event.at_ms))
+        entries = list[Entry](pending_node_events)
         entries += self.decisions(event for event in events if not event.record.HasField("no_op"))
         for event in events:
-            while waiting and waiting[0].at_ms <= event.timestamp_ms:
-                entries += self.outages.on_node_event(waiting.popleft())
+            while pending_node_events and pending_node_events[0].at_ms <= event.timestamp_ms:
+                entries += self.outages.on_node_event(pending_node_events.popleft())
             if event.HasField("voters"):
                 self.set_voters(voter.voter_id for voter in event.voters.voters)
             entries += self.outages.on_record(
@@ -115,7 +115,7 @@ class History:
                 is_election=event.HasField("leader_change"),
                 is_no_op=event.record.HasField("no_op"),
             )
-        for node_event in waiting:
+        for node_event in pending_node_events:
             entries += self.outages.on_node_event(node_event)
         if all(isinstance(entry, Decision) for entry in entries):
             return entries  # The log order is correct even if the leaders' clocks differ.
@@ -189,20 +189,20 @@ class History:
         else:
             updates = changes.updates(record, self._topics)
         for subject, field, value in updates:
-            fact = self._find(subject, field)
+            fact = self._find_fact(subject, field)
             before = None if fact is None else fact.value
             # Skip records that only bump a partition's leader epoch or change a voter's address.
             if before != value or not (isinstance(subject, Partition) or field is Attribute.VOTERS):
                 yield Change(subject, field, before, value)
 
     def _latest_source(self, reason: Reason) -> Decision | None:
-        facts = (self._find(subject, field) for subject, field in reason.sources)
+        facts = (self._find_fact(subject, field) for subject, field in reason.sources)
         decisions = (fact.decision for fact in facts if fact and fact.decision)
         latest = max(decisions, key=lambda decision: decision.offset, default=None)
         # Cut the chain, so that a long-running console does not keep old decisions in memory.
         return None if latest is None else replace(latest, after=None)
 
-    def _find(self, subject: Subject, field: Field) -> Fact | None:
+    def _find_fact(self, subject: Subject, field: Field) -> Fact | None:
         return self._facts.get(subject, {}).get(field)
 
     def _store(self, update: changes.Update, decision: Decision | None) -> None:

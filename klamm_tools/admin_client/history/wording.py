@@ -34,10 +34,10 @@ LINES_MAX = 20
 
 FAILOVER = "docs/explanation/failover.md"
 OUTAGE = "docs/explanation/guarantees.md#without-a-majority"
-DIES = f"{FAILOVER}#a-broker-dies"
-RETURNS = f"{FAILOVER}#it-comes-back"
-STOPS = f"{FAILOVER}#a-broker-shuts-down-gracefully"
-LAGS = f"{FAILOVER}#a-replica-falls-behind"
+BROKER_DEATH_LINK = f"{FAILOVER}#a-broker-dies"
+BROKER_RETURN_LINK = f"{FAILOVER}#it-comes-back"
+SHUTDOWN_LINK = f"{FAILOVER}#a-broker-shuts-down-gracefully"
+LAGGING_REPLICA_LINK = f"{FAILOVER}#a-replica-falls-behind"
 UNREACHABLE = f"{FAILOVER}#no-follower-reaches-a-leader"
 ELECTION = "docs/explanation/quorum.md#one-leader-per-epoch"
 RECOVERY = "docs/decisions/033-eligible-leader-replicas.md#after-a-power-failure"
@@ -58,18 +58,20 @@ SENTENCES = {
     "AlterPartitionReassignments": Sentence("{who} reassigned partitions of {names}"),
     "AlterUserScramCredentials": Sentence("{who} altered the password of {names}"),
     "Bootstrap": Sentence("the cluster was created"),
-    "ContinueFailover": Sentence("more partitions were updated after a broker changed state", DIES),
-    "ControlledShutdown": Sentence("{who} was asked to shut down", STOPS),
+    "ContinueFailover": Sentence(
+        "more partitions were updated after a broker changed state", BROKER_DEATH_LINK
+    ),
+    "ControlledShutdown": Sentence("{who} was asked to shut down", SHUTDOWN_LINK),
     "CreatePartitions": Sentence("{who} added partitions to {names}"),
     "CreateTopics": Sentence("{who} created {names}"),
     "DeleteTopics": Sentence("{who} deleted {names}"),
     "ElectLeaders": Sentence("{who} elected leaders"),
-    "FenceBroker": Sentence("{brokers} disconnected", DIES),
-    "FenceSilentBroker": Sentence("{brokers} stopped sending heartbeats", DIES),
+    "FenceBroker": Sentence("{brokers} disconnected", BROKER_DEATH_LINK),
+    "FenceSilentBroker": Sentence("{brokers} stopped sending heartbeats", BROKER_DEATH_LINK),
     "IncrementalAlterConfigs": Sentence("{who} altered the configs of {names}"),
-    "RegisterBroker": Sentence("{who} registered", RETURNS),
+    "RegisterBroker": Sentence("{who} registered", BROKER_RETURN_LINK),
     "ReportLostReplicas": Sentence("{who} reported lost records", OFFLINE),
-    "UnfenceBroker": Sentence("{who} became ready", RETURNS),
+    "UnfenceBroker": Sentence("{who} became ready", BROKER_RETURN_LINK),
     "UnregisterBroker": Sentence("{who} unregistered {brokers}"),
     "UpdateFeatures": Sentence("{who} changed feature levels"),
 }
@@ -80,11 +82,11 @@ _REASONS = {
     ReasonKind.REQUESTED: Sentence("{who} sent {request}"),
     ReasonKind.VOTERS_CHANGED: Sentence("the voter set changed"),
     ReasonKind.NOT_READY: Sentence("{who} was not ready"),
-    ReasonKind.SHUT_DOWN: Sentence("{brokers} shut down", STOPS),
-    ReasonKind.RESTARTED: Sentence("{who} restarted", RETURNS),
+    ReasonKind.SHUT_DOWN: Sentence("{brokers} shut down", SHUTDOWN_LINK),
+    ReasonKind.RESTARTED: Sentence("{who} restarted", BROKER_RETURN_LINK),
     ReasonKind.LOG_ENDS_REPORTED: Sentence("{who} reported its log end offsets", RECOVERY),
     ReasonKind.PREFERRED_REPLICA_IN_SYNC: Sentence(
-        "the preferred replica was back in sync", RETURNS
+        "the preferred replica was back in sync", BROKER_RETURN_LINK
     ),
     ReasonKind.REASSIGNMENT_COMPLETED: Sentence("all new replicas were in sync"),
     ReasonKind.LEADER_RESIGNED: Sentence(
@@ -93,8 +95,8 @@ _REASONS = {
     ReasonKind.LEADER_LEFT_ALONE: Sentence(
         "{brokers} fell behind or cannot reach {who}", UNREACHABLE
     ),
-    ReasonKind.FELL_BEHIND: Sentence("{brokers} fell behind", LAGS),
-    ReasonKind.CAUGHT_UP: Sentence("{brokers} caught up", RETURNS),
+    ReasonKind.FELL_BEHIND: Sentence("{brokers} fell behind", LAGGING_REPLICA_LINK),
+    ReasonKind.CAUGHT_UP: Sentence("{brokers} caught up", BROKER_RETURN_LINK),
 }
 _CAVEATS = {
     Caveat.NEW_LOG_DIRECTORY: Sentence(" with a different log directory", NEW_DISK),
@@ -146,7 +148,7 @@ class Wording:
             return Sentence(_notice_text(entry), OUTAGE)
         if isinstance(entry, NodeEvent):
             text = _NODE_EVENTS[entry.kind].format(node=entry.node, peers=entry.other_side)
-            link = DIES if is_broker(entry.node) else ELECTION
+            link = BROKER_DEATH_LINK if is_broker(entry.node) else ELECTION
             return Sentence(text, "" if entry.kind.ends_failure else link)
         reason = entry.reason
         if isinstance(reason, Election):
@@ -157,8 +159,8 @@ class Wording:
         text = template.text.format(
             who=self.requester(entry) or "someone",
             request=entry.request or "a request",
-            names=self._list(change.subject for change in entry.changes),
-            brokers=self._list(reason.brokers),
+            names=self._join_subjects(change.subject for change in entry.changes),
+            brokers=self._join_subjects(reason.brokers),
         )
         if entry.repeats is not None:
             text += f" {entry.times:,} times in {_seconds(entry.last_ms - entry.at_ms)}"
@@ -288,7 +290,7 @@ class Wording:
         }
         return [
             {
-                "topic": self._owner(subject),
+                "topic": self._topic_or_subject(subject),
                 "partition": subject.index if isinstance(subject, Partition) else None,
                 "field": self.field(field),
                 "value": self.value(field, value),
@@ -318,12 +320,12 @@ class Wording:
             return f"{name} {self.value(field, after)}"
         return f"{name} {self.value(field, before)} -> {self.value(field, after)}"
 
-    def _owner(self, subject: Subject) -> str:
+    def _topic_or_subject(self, subject: Subject) -> str:
         """Name a subject, or the topic if the subject is a partition."""
         return subject.topic if isinstance(subject, Partition) else self.subject(subject)
 
-    def _list(self, subjects: Iterable[Subject]) -> str:
-        names = list(dict.fromkeys(map(self._owner, subjects)))
+    def _join_subjects(self, subjects: Iterable[Subject]) -> str:
+        names = list(dict.fromkeys(map(self._topic_or_subject, subjects)))
         return join_names(names, at_most=NAMES_MAX) or "nothing"
 
 

@@ -35,7 +35,7 @@ PREFIX = "/v3/clusters"
 CLUSTER_PATH = f"{PREFIX}/{{cluster_id}}"
 """The beginning of all other paths."""
 
-THIS = "-"
+ANY_CLUSTER_ID = "-"
 """Stands for the cluster's id."""
 
 Json = dict[str, Any]
@@ -71,7 +71,7 @@ def status_of(error: Exception) -> tuple[int, int, str]:
         case HTTPException():
             return error.status_code, error.status_code, str(error.detail)
         case RequestValidationError():
-            return 422, 422, problems(error.errors(), begin=1)
+            return 422, 422, format_validation_errors(error.errors(), begin=1)
         case TimeoutError() | IndefiniteError():
             return 504, 504, str(error) or "the request to the cluster timed out"
         case UnreachableError() | WrongClusterError():
@@ -79,7 +79,7 @@ def status_of(error: Exception) -> tuple[int, int, str]:
     return *BAD_REQUEST, str(error)
 
 
-def problems(errors: Iterable[Any], begin: int = 0) -> str:
+def format_validation_errors(errors: Iterable[Any], begin: int = 0) -> str:
     """Format pydantic's errors as one line. `begin` is where a field's name starts in its path."""
     return "; ".join(
         f"{'.'.join(map(str, error['loc'][begin:])) or 'body'}: {error['msg']}" for error in errors
@@ -112,17 +112,20 @@ class Cluster:
     """The cluster of a request, and how its resources are named."""
 
     client: KafkaClient
-    described: DescribeClusterResponse
+    description: DescribeClusterResponse
     root: str
     """The address of its resources."""
 
     @property
     def id(self) -> str:
-        return self.described.cluster_id
+        return self.description.cluster_id
 
     def resource(self, kind: str, path: tuple[object, ...], **fields: Any) -> Json:
         """A resource with its address. `path` has kinds and names: ("topics", "orders")."""
-        names = [f"{of_kind}={name}" for of_kind, name in zip(path[::2], path[1::2], strict=False)]
+        names = [
+            f"{segment_kind}={name}"
+            for segment_kind, name in zip(path[::2], path[1::2], strict=False)
+        ]
         crn = "/".join([f"kafka={self.id}", *(name.replace("s=", "=", 1) for name in names)])
         metadata = {"self": self._url(path), "resource_name": f"crn:///{crn}"}
         return {"kind": kind, "metadata": metadata, "cluster_id": self.id, **fields}
@@ -132,10 +135,10 @@ class Cluster:
         kind: str,
         path: tuple[object, ...],
         resources: Iterable[Json],
-        following: str | None = None,
+        next_url: str | None = None,
     ) -> Json:
-        """`following` is the URL of the next page, if there can be more."""
-        metadata = {"self": self._url(path), "next": following}
+        """`next_url` is the URL of the next page, if there can be more."""
+        metadata = {"self": self._url(path), "next": next_url}
         return {"kind": f"{kind}List", "metadata": metadata, "data": list(resources)}
 
     def related(self, *path: object) -> Json:
@@ -157,14 +160,14 @@ def brokers_of(request: Request) -> Brokers:
     return brokers
 
 
-async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cluster]:
+async def _connect(request: Request, cluster_id: str = ANY_CLUSTER_ID) -> AsyncIterator[Cluster]:
     brokers = brokers_of(request)
     client = KafkaClient(
         brokers.servers, TIMEOUT_S, brokers.security, client_id=OBSERVER, identity=brokers.identity
     )
     try:
         response = await client.any(DescribeClusterRequest())
-        if cluster_id not in (THIS, response.cluster_id):
+        if cluster_id not in (ANY_CLUSTER_ID, response.cluster_id):
             raise HTTPException(404, f"unknown cluster; this cluster's id is {response.cluster_id}")
         root = f"{str(request.base_url).rstrip('/')}{PREFIX}/{response.cluster_id}"
         request.state.client = client
@@ -210,19 +213,19 @@ async def list_brokers(cluster: ClusterFromPath) -> Json:
 @routes.get("/{cluster_id}/brokers/{broker_id}")
 async def describe_broker(cluster: ClusterFromPath, broker_id: int) -> Json:
     """Describe a broker."""
-    return one_of(_brokers(cluster), broker_id=broker_id)
+    return find_resource(_brokers(cluster), broker_id=broker_id)
 
 
-def one_of(resources: Iterable[Json], **wanted: object) -> Json:
+def find_resource(resources: Iterable[Json], **expected: object) -> Json:
     """The resource with these fields.
 
     Raises:
         HTTPException: There is none.
     """
     for resource in resources:
-        if all(resource[name] == value for name, value in wanted.items()):
+        if all(resource[name] == value for name, value in expected.items()):
             return resource
-    fields = " and ".join(f"{name} {value!r}" for name, value in wanted.items())
+    fields = " and ".join(f"{name} {value!r}" for name, value in expected.items())
     raise HTTPException(404, f"nothing matches {fields}")
 
 
@@ -237,7 +240,7 @@ def _brokers(cluster: Cluster) -> list[Json]:
             rack=broker.rack,
             configs=cluster.related("brokers", broker.broker_id, "configs"),
         )
-        for broker in cluster.described.brokers
+        for broker in cluster.description.brokers
     ]
 
 
@@ -246,5 +249,5 @@ def _cluster(cluster: Cluster) -> Json:
         field: cluster.related(field.replace("_", "-"))
         for field in ("brokers", "broker_configs", "consumer_groups", "topics")
     }
-    controller = cluster.related("brokers", cluster.described.controller_id)
+    controller = cluster.related("brokers", cluster.description.controller_id)
     return cluster.resource("KafkaCluster", (), controller=controller, **related)

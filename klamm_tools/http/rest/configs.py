@@ -56,7 +56,7 @@ def _topic(topic: str) -> Owner:
 
 def _broker(cluster: ClusterFromPath, broker_id: int) -> Owner:
     # The request goes to the broker itself, and would wait for one that is not there.
-    if all(broker.broker_id != broker_id for broker in cluster.described.brokers):
+    if all(broker.broker_id != broker_id for broker in cluster.description.brokers):
         raise HTTPException(404, f"broker {broker_id} is not active")
     name = str(broker_id)
     resource = Resource(ResourceType.BROKER, name)
@@ -73,8 +73,8 @@ def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
     api = APIRouter(prefix=f"{CLUSTER_PATH}/{path}", route_class=RestRoute)
 
     async def describe(cluster: Cluster, owner: Owner) -> list[Json]:
-        found = await configs.describe(cluster.client, owner.resource, with_synonyms=True)
-        return [_config_json(cluster, owner, config) for config in found]
+        entries = await configs.describe(cluster.client, owner.resource, with_synonyms=True)
+        return [_config_json(cluster, owner, config) for config in entries]
 
     @api.get("")
     async def list_configs(cluster: ClusterFromPath, owner: Owner = Depends(owner_of)) -> Json:

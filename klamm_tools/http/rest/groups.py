@@ -17,7 +17,7 @@ from klamm_tools.http.rest.cluster import (
     ClusterFromPath,
     Json,
     RestRoute,
-    one_of,
+    find_resource,
 )
 
 GROUPS = "consumer-groups"
@@ -42,12 +42,12 @@ async def list_groups(cluster: ClusterFromPath) -> Json:
 @routes.get("/{group}")
 async def describe_group(cluster: ClusterFromPath, group: GroupId) -> Json:
     """Describe a consumer group."""
-    found = await groups.describe(cluster.client, group)
-    kind = "Classic" if found.epoch is None else "Consumer"
+    description = await groups.describe(cluster.client, group)
+    kind = "Classic" if description.epoch is None else "Consumer"
     return {
-        **_group_json(cluster, group, found.state, kind),
-        "partition_assignor": found.assignor,
-        "coordinator": cluster.related("brokers", found.coordinator.broker_id),
+        **_group_json(cluster, group, description.state, kind),
+        "partition_assignor": description.assignor,
+        "coordinator": cluster.related("brokers", description.coordinator.broker_id),
     }
 
 
@@ -60,7 +60,7 @@ async def delete_group(cluster: ClusterFromPath, group: GroupId) -> None:
 @routes.get("/{group}/consumers")
 async def list_consumers(cluster: ClusterFromPath, group: GroupId) -> Json:
     """List the members of a consumer group."""
-    found = await groups.describe(cluster.client, group)
+    description = await groups.describe(cluster.client, group)
     resources = (
         cluster.resource(
             "KafkaConsumer",
@@ -74,7 +74,7 @@ async def list_consumers(cluster: ClusterFromPath, group: GroupId) -> Json:
                 for topic, partition in member.partitions
             ],
         )
-        for member in found.members
+        for member in description.members
     )
     return cluster.collection("KafkaConsumer", (GROUPS, group, "consumers"), resources)
 
@@ -82,15 +82,15 @@ async def list_consumers(cluster: ClusterFromPath, group: GroupId) -> Json:
 @routes.get("/{group}/consumers/{consumer}")
 async def describe_consumer(cluster: ClusterFromPath, group: GroupId, consumer: GroupId) -> Json:
     """Describe a member of a consumer group."""
-    return one_of((await list_consumers(cluster, group))["data"], consumer_id=consumer)
+    return find_resource((await list_consumers(cluster, group))["data"], consumer_id=consumer)
 
 
 @routes.get("/{group}/lag-summary")
 async def summarize_lag(cluster: ClusterFromPath, group: GroupId) -> Json:
     """The group's total lag, and the partition with the highest lag."""
     _, positions = await groups.progress(cluster.client, group, waits=False)
-    most = max(positions, key=lambda position: position.unread, default=None)
-    member = None if most is None else most.member
+    most_lagging = max(positions, key=lambda position: position.unread, default=None)
+    member = None if most_lagging is None else most_lagging.member
     return cluster.resource(
         "KafkaConsumerGroupLagSummary",
         (GROUPS, group, "lag-summary"),
@@ -98,9 +98,9 @@ async def summarize_lag(cluster: ClusterFromPath, group: GroupId) -> Json:
         max_lag_consumer_id=member and member.id,
         max_lag_instance_id=member and member.instance_id,
         max_lag_client_id=member and member.client_id,
-        max_lag_topic_name=most and most.topic,
-        max_lag_partition_id=most and most.partition,
-        max_lag=most.unread if most else 0,
+        max_lag_topic_name=most_lagging and most_lagging.topic,
+        max_lag_partition_id=most_lagging and most_lagging.partition,
+        max_lag=most_lagging.unread if most_lagging else 0,
         total_lag=sum(position.unread for position in positions),
     )
 
@@ -119,7 +119,7 @@ async def describe_lag(
 ) -> Json:
     """The group's committed offset and lag in one partition."""
     resources = (await list_lags(cluster, group))["data"]
-    return one_of(resources, topic_name=topic, partition_id=partition)
+    return find_resource(resources, topic_name=topic, partition_id=partition)
 
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)

@@ -32,7 +32,7 @@ from klamm_tools.http.rest.cluster import (
     Json,
     RestRoute,
     brokers_of,
-    problems,
+    format_validation_errors,
     status_of,
 )
 
@@ -44,7 +44,7 @@ RECORDS_MAX = 1_000
 BODY_BYTES_MAX = 16 * 1024 * 1024
 
 _POSITIONS = re.compile(r"\d{1,9}:\d{1,18}(,\d{1,9}:\d{1,18})*")
-_VISIBLE = re.compile(r"\S")
+_NON_WHITESPACE = re.compile(r"\S")
 
 
 class Data(Body):
@@ -101,15 +101,15 @@ async def read_records(
         if partition not in positions:
             raise HTTPException(404, f"{topic} has no partition {partition}")
         positions = {partition: positions[partition]}
-    found, following = await records.read(cluster.client, topic, positions, limit)
-    after = ",".join(f"{index}:{offset}" for index, offset in sorted(following.items()))
+    stored_records, next_positions = await records.read(cluster.client, topic, positions, limit)
+    next_start = ",".join(f"{index}:{offset}" for index, offset in sorted(next_positions.items()))
     path = "topics", topic, "records"
-    query = urlencode({"from": after, "limit": limit}, safe=":,")
+    query = urlencode({"from": next_start, "limit": limit}, safe=":,")
     if cut is not None:
         query += f"&cut={cut}"
-    resources = [_record_json(cluster, topic, record, cut) for record in found]
+    resources = [_record_json(cluster, topic, record, cut) for record in stored_records]
     return cluster.collection(
-        "KafkaRecord", path, resources, following=f"{cluster.related(*path)['related']}?{query}"
+        "KafkaRecord", path, resources, next_url=f"{cluster.related(*path)['related']}?{query}"
     )
 
 
@@ -145,9 +145,11 @@ async def produce_records(cluster: ClusterFromPath, topic: str, request: Request
     body = await read_body(request)
 
     def results_text() -> str:
-        results = send(brokers_of(request), topic, _objects(body))
+        results = send(brokers_of(request), topic, _parse_json_values(body))
         resources = (
-            _receipt(cluster, topic, *result) if isinstance(result, tuple) else _refusal(result)
+            _success_json(cluster, topic, *result)
+            if isinstance(result, tuple)
+            else _error_json(result)
             for result in results
         )
         return "\n".join(map(json.dumps, resources))
@@ -170,7 +172,7 @@ async def read_body(request: Request) -> str:
     return data.decode()
 
 
-def _objects(text: str) -> list[object]:
+def _parse_json_values(text: str) -> list[object]:
     """The JSON values in a text. The whole text is parsed first, so that no record is produced if
     a later one is malformed.
 
@@ -181,7 +183,7 @@ def _objects(text: str) -> list[object]:
     values = []
     end = 0
     try:
-        while start := _VISIBLE.search(text, end):
+        while start := _NON_WHITESPACE.search(text, end):
             value, end = decoder.raw_decode(text, start.start())
             values.append(value)
     except RecursionError:
@@ -199,7 +201,7 @@ def send(brokers: Brokers, topic: str, records: Sequence[object]) -> list[Result
         UnreachableError: No broker responds.
     """
     servers = asyncio.run(brokers.for_librdkafka())
-    return _Sending(_producer(servers, brokers.security), topic).send(records)
+    return _RecordSender(_producer(servers, brokers.security), topic).send(records)
 
 
 @lru_cache(maxsize=1)
@@ -216,7 +218,7 @@ def _producer(servers: str, security: LinkSecurity) -> Producer:
     return Producer(client_config(servers, security, **settings))
 
 
-class _Sending:
+class _RecordSender:
     """Produces the records of a request, all at once."""
 
     def __init__(self, producer: Producer, topic: str) -> None:
@@ -229,9 +231,9 @@ class _Sending:
         for index, item in enumerate(records):
             try:
                 record = NewRecord.model_validate(item)
-                self._produce(record, partial(self._finish, index, record))
+                self._produce(record, partial(self._on_delivery, index, record))
             except ValidationError as error:
-                self._results[index] = ValueError(problems(error.errors()))
+                self._results[index] = ValueError(format_validation_errors(error.errors()))
             except KafkaException as error:
                 self._results[index] = failure(error.args[0])
             except RecursionError:
@@ -261,13 +263,13 @@ class _Sending:
             headers=[(header.name, _from_base64(header.value)) for header in record.headers],
         )
 
-    def _finish(
+    def _on_delivery(
         self, index: int, record: NewRecord, error: KafkaError | None, message: Message
     ) -> None:
         self._results[index] = (record, message) if error is None else failure(error)
 
 
-def _refusal(error: Exception) -> Json:
+def _error_json(error: Exception) -> Json:
     _, code, why = status_of(error)
     return {"error_code": code, "message": why}
 
@@ -294,7 +296,7 @@ def _from_base64(text: str | None) -> bytes | None:
         raise ValueError(f"{text!r} is not valid base64") from None
 
 
-def _receipt(cluster: Cluster, topic: str, record: NewRecord, message: Message) -> Json:
+def _success_json(cluster: Cluster, topic: str, record: NewRecord, message: Message) -> Json:
     return {
         "error_code": 200,
         "cluster_id": cluster.id,
@@ -311,7 +313,7 @@ def _size(data: Data | None, encoded: bytes | None) -> Json | None:
     return None if data is None else {"type": data.type, "size": len(encoded or b"")}
 
 
-def _record_json(cluster: Cluster, topic: str, stored: StoredRecord, cut: int | None) -> Json:
+def _record_json(cluster: Cluster, topic: str, stored: StoredRecord, max_bytes: int | None) -> Json:
     record = stored.record
     return {
         "kind": "KafkaRecord",
@@ -327,16 +329,16 @@ def _record_json(cluster: Cluster, topic: str, stored: StoredRecord, cut: int | 
             }
             for name, value in record.headers
         ],
-        "key": _data(record.key, cut),
-        "value": _data(record.value, cut),
+        "key": _data(record.key, max_bytes),
+        "value": _data(record.value, max_bytes),
     }
 
 
-def _data(data: bytes | None, cut: int | None) -> Json | None:
+def _data(data: bytes | None, max_bytes: int | None) -> Json | None:
     """Text as a STRING, and other bytes as BINARY."""
     if data is None:
         return None
-    shown = data if cut is None else data[:cut]
+    shown = data if max_bytes is None else data[:max_bytes]
     try:
         data.decode()
         fields = {"type": "STRING", "data": shown.decode(errors="ignore")}

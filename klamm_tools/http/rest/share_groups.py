@@ -18,7 +18,7 @@ from klamm_tools.http.rest.cluster import (
     ClusterFromPath,
     Json,
     RestRoute,
-    one_of,
+    find_resource,
 )
 
 GROUPS = "share-groups"
@@ -61,7 +61,7 @@ async def delete_share_group(cluster: ClusterFromPath, group: GroupId) -> None:
 @routes.get("/{group}/consumers")
 async def list_share_group_consumers(cluster: ClusterFromPath, group: GroupId) -> Json:
     """List the members of a share group."""
-    found = await share_groups.describe(cluster.client, group)
+    description = await share_groups.describe(cluster.client, group)
     resources = (
         cluster.resource(
             "KafkaShareGroupConsumer",
@@ -74,7 +74,7 @@ async def list_share_group_consumers(cluster: ClusterFromPath, group: GroupId) -
                 for topic, partition in member.partitions
             ],
         )
-        for member in found.members
+        for member in description.members
     )
     return cluster.collection("KafkaShareGroupConsumer", (GROUPS, group, "consumers"), resources)
 
@@ -84,7 +84,9 @@ async def describe_share_group_consumer(
     cluster: ClusterFromPath, group: GroupId, consumer: GroupId
 ) -> Json:
     """Describe a member of a share group."""
-    return one_of((await list_share_group_consumers(cluster, group))["data"], consumer_id=consumer)
+    return find_resource(
+        (await list_share_group_consumers(cluster, group))["data"], consumer_id=consumer
+    )
 
 
 @routes.get("/{group}/lags")
@@ -115,7 +117,7 @@ async def describe_share_group_lag(
 ) -> Json:
     """The share group's progress in one partition."""
     resources = (await list_share_group_lags(cluster, group))["data"]
-    return one_of(resources, topic_name=topic, partition_id=partition)
+    return find_resource(resources, topic_name=topic, partition_id=partition)
 
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)

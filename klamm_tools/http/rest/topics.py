@@ -11,7 +11,7 @@ from klamm_tools.http.rest.cluster import (
     ClusterFromPath,
     Json,
     RestRoute,
-    one_of,
+    find_resource,
 )
 
 
@@ -39,8 +39,8 @@ routes = APIRouter(prefix=f"{CLUSTER_PATH}/topics", route_class=RestRoute)
 @routes.get("")
 async def list_topics(cluster: ClusterFromPath) -> Json:
     """List the topics."""
-    described = await topics.describe(cluster.client, await topics.names(cluster.client))
-    resources = (_topic(cluster, topic) for topic in described)
+    description = await topics.describe(cluster.client, await topics.names(cluster.client))
+    resources = (_topic(cluster, topic) for topic in description)
     return cluster.collection("KafkaTopic", ("topics",), resources)
 
 
@@ -65,14 +65,14 @@ async def create_topic(cluster: ClusterFromPath, topic: NewTopic) -> Json:
 @routes.get("/{topic}")
 async def describe_topic(cluster: ClusterFromPath, topic: str) -> Json:
     """Describe a topic."""
-    return _topic(cluster, await _find(cluster, topic))
+    return _topic(cluster, await _describe(cluster, topic))
 
 
 @routes.patch("/{topic}")
 async def add_partitions(cluster: ClusterFromPath, topic: str, more: MorePartitions) -> Json:
     """Increase the topic's number of partitions to `partitions_count`."""
     await topics.add_partitions(cluster.client, {topic: more.partitions_count})
-    return _topic(cluster, await _find(cluster, topic))
+    return _topic(cluster, await _describe(cluster, topic))
 
 
 @routes.delete("/{topic}", status_code=204)
@@ -84,18 +84,18 @@ async def delete_topic(cluster: ClusterFromPath, topic: str) -> None:
 @routes.get("/{topic}/partitions")
 async def list_partitions(cluster: ClusterFromPath, topic: str) -> Json:
     """List the partitions of a topic."""
-    found = await _find(cluster, topic)
-    resources = (_partition(cluster, topic, partition) for partition in found.partitions)
+    description = await _describe(cluster, topic)
+    resources = (_partition(cluster, topic, partition) for partition in description.partitions)
     return cluster.collection("KafkaPartition", ("topics", topic, "partitions"), resources)
 
 
 @routes.get("/{topic}/partitions/{partition}")
 async def describe_partition(cluster: ClusterFromPath, topic: str, partition: int) -> Json:
     """Describe a partition."""
-    return one_of((await list_partitions(cluster, topic))["data"], partition_id=partition)
+    return find_resource((await list_partitions(cluster, topic))["data"], partition_id=partition)
 
 
-async def _find(cluster: Cluster, name: str) -> Topic:
+async def _describe(cluster: Cluster, name: str) -> Topic:
     return (await topics.describe(cluster.client, [name]))[0]
 
 

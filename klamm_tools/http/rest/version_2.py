@@ -23,7 +23,7 @@ from klamm_tools.http.rest.cluster import (
     Json,
     RestRoute,
     brokers_of,
-    problems,
+    format_validation_errors,
     status_of,
 )
 from klamm_tools.http.rest.records import INT32_MAX, Data, NewRecord, Result
@@ -83,15 +83,19 @@ async def _produce(
 ) -> JSONResponse:
     new_records = await _read(request, partition)
     try:
-        known = await topics.partitions_for_producer(cluster.client, topic)
+        partitions = await topics.partitions_for_producer(cluster.client, topic)
     except ApiError as error:
         if error.code is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             raise
         return _not_found(NO_TOPIC, "Topic not found.")
-    if any(record.partition_id not in (None, *known) for record in new_records):
+    if any(record.partition_id not in (None, *partitions) for record in new_records):
         return _not_found(NO_PARTITION, "Partition not found.")
     results = await asyncio.to_thread(records.send, brokers_of(request), topic, new_records)
-    response = {"offsets": [*map(_offset, results)], "key_schema_id": None, "value_schema_id": None}
+    response = {
+        "offsets": [*map(_offset_json, results)],
+        "key_schema_id": None,
+        "value_schema_id": None,
+    }
     return JSONResponse(response, media_type=CONTENT_TYPE)
 
 
@@ -119,7 +123,7 @@ async def _read(request: Request, partition: int | None) -> list[NewRecord]:
         for record in new_records:  # Nothing is stored if one of them is invalid.
             records.encode(record.key), records.encode(record.value)
     except ValidationError as error:
-        raise HTTPException(422, problems(error.errors())) from None
+        raise HTTPException(422, format_validation_errors(error.errors())) from None
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
     return new_records
@@ -129,7 +133,7 @@ def _not_found(code: int, message: str) -> JSONResponse:
     return JSONResponse({"error_code": code, "message": message}, 404, media_type=CONTENT_TYPE)
 
 
-def _offset(result: Result) -> Json:
+def _offset_json(result: Result) -> Json:
     if isinstance(result, tuple):
         _, stored = result
         position = {"partition": stored.partition(), "offset": stored.offset()}

@@ -190,7 +190,7 @@ def test_a_broker_with_an_unknown_certificate_is_not_waited_for() -> None:
     refusal = UnreachableError("no")
     refusal.__cause__ = ssl.SSLCertVerificationError()
     client = Brokers(refusal)
-    client._on_refusal = pytest.fail
+    client._on_unreachable = pytest.fail
 
     with pytest.raises(UnreachableError):
         run(client, KafkaClient.brokers)
@@ -233,7 +233,7 @@ class Link:
 
 
 def test_a_broker_that_is_slow_to_connect_is_reached(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kafka_client, "CONNECT_S", 0.001)
+    monkeypatch.setattr(kafka_client, "CONNECT_TIMEOUT_S", 0.001)
     monkeypatch.setattr(kafka_client, "KafkaLink", Link(cluster("one"), delay_s=0.02))
     found = KafkaClient.run("one:9092", DEADLINE_S, PLAIN_TEXT, KafkaClient.brokers)
     assert found == {0: ("one", 9092)}

@@ -55,7 +55,7 @@ def test_other_machines_need_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(TOKEN_VARIABLE, raising=False)
     with pytest.raises(StartError, match=TOKEN_VARIABLE):
         listen("0.0.0.0", 0)
-    listen("0.0.0.0", 0, may_only_show=True).socket.close()
+    listen("0.0.0.0", 0, allow_read_only=True).socket.close()
     monkeypatch.setenv(TOKEN_VARIABLE, "secret")
     listener = listen("0.0.0.0", 0)
     listener.socket.close()

@@ -21,7 +21,7 @@ async def statuses(
 
     There is no cluster behind the routes, so the requests must be refused.
     """
-    listener = listen(address, 0, may_only_show=True)
+    listener = listen(address, 0, allow_read_only=True)
     with listener.socket:
         app = application(Mock(), cluster_routes(cast("Any", Mock())), listener)
     routes = [("get", path) for path in NOT_DESCRIBED]
