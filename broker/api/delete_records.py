@@ -74,7 +74,7 @@ async def _delete(partition: Partition, before: int, deadline_s: float) -> Offse
         ApiError: With REQUEST_TIMED_OUT, the leader has deleted the records but some replicas have
             not. NOT_LEADER_OR_FOLLOWER can mean the same. With any other code, nothing was deleted.
     """
-    partition.leading()
+    partition.require_leader()
     if "delete" not in partition.config.cleanup_policy:
         raise ApiError(ErrorCode.POLICY_VIOLATION, "the topic's cleanup.policy is not delete")
     offset = partition.high_watermark if before == TO_HIGH_WATERMARK else Offset(before)
@@ -85,8 +85,8 @@ async def _delete(partition: Partition, before: int, deadline_s: float) -> Offse
     try:
         async with asyncio.timeout_at(deadline_s):
             while (low_watermark := partition.low_watermark) < offset:
-                await partition.retention.follower_moved.wait()
-                partition.leading()  # Only a leader knows where the followers' logs begin.
+                await partition.retention.follower_start_changed.wait()
+                partition.require_leader()  # Only a leader knows where the followers' logs begin.
     except TimeoutError:
         raise ApiError(
             ErrorCode.REQUEST_TIMED_OUT, "not every replica has deleted the records yet"

@@ -83,7 +83,7 @@ def describe_log_dirs(
     topics: dict[str, list[DescribeLogDirsPartition]] = {}
     for partition in services.replicas:
         name = partition.name
-        if partition.usable and (wanted is None or (name.topic, name.partition) in wanted):
+        if partition.is_usable and (wanted is None or (name.topic, name.partition) in wanted):
             topics.setdefault(name.topic, []).append(_sized(partition))
     usable_bytes, total_bytes = services.replicas.disk_space()
     topic_results = [
@@ -151,7 +151,7 @@ def _active(producers: Producers) -> list[ProducerState]:
             last_sequence=producer.batches[-1].last_sequence if producer.batches else -1,
             last_timestamp=producer.timestamp_ms,
             coordinator_epoch=producer.coordinator_epoch,
-            current_txn_start_offset=producer.began_at,
+            current_txn_start_offset=producer.txn_first_offset,
         )
         for producer_id, producer in sorted(producers.items())
     ]

@@ -43,7 +43,7 @@ def _partition_result(
         partition = replicas.partition(topic, requested.partition)
         if partition is None:
             raise replicas.missing_partition_error(TopicPartition(topic, requested.partition))
-        partition.leading(Epoch(requested.current_leader_epoch))
+        partition.require_leader(Epoch(requested.current_leader_epoch))
     except ApiError as error:
         return EpochEndOffset(error_code=error.code, partition=requested.partition)
     end = partition.end_of_epoch(Epoch(requested.leader_epoch))

@@ -37,9 +37,9 @@ class Disk(Protocol):
     """The part of ReplicaManager that is used here."""
 
     @property
-    def began(self) -> bool: ...
+    def has_registration(self) -> bool: ...
 
-    def stored(self) -> Iterator[tuple[TopicPartition, TopicId]]: ...
+    def stored_partitions(self) -> Iterator[tuple[TopicPartition, TopicId]]: ...
 
     async def note_registration(self, incarnation_id: UUID) -> tuple[UUID, ...]: ...
 
@@ -77,9 +77,11 @@ class DirectoryGuard:
         """Check an image before the other publishers apply it. Images from before this process
         registered are skipped, because they delete nothing and may be older than the log
         directory."""
-        stored = (topic_id for _, topic_id in self._disk.stored())
+        stored = (topic_id for _, topic_id in self._disk.stored_partitions())
         log_dirs = [self._directory.directory_id]
-        if self._disk.began and is_foreign(image, self._directory.node_id, log_dirs, stored):
+        if self._disk.has_registration and is_foreign(
+            image, self._directory.node_id, log_dirs, stored
+        ):
             raise self._refusal()
         if self._is_replaced(image):
             # Otherwise it would take the id back as soon as the other process is stopped.
@@ -123,7 +125,7 @@ class DirectoryGuard:
 
     def _with_stored(self, request: pb.RegisterBrokerRequest) -> pb.RegisterBrokerRequest:
         numbers: dict[TopicId, list[int]] = {}
-        for name, topic_id in self._disk.stored():
+        for name, topic_id in self._disk.stored_partitions():
             numbers.setdefault(topic_id, []).append(name.partition)
         complete = pb.RegisterBrokerRequest(
             stored=[pb.StoredTopic(topic_id=id_.bytes, partitions=numbers[id_]) for id_ in numbers]
@@ -132,7 +134,7 @@ class DirectoryGuard:
         return complete
 
     def _refusal(self) -> StartError:
-        topics = summarize_by_topic(name for name, _ in self._disk.stored())
+        topics = summarize_by_topic(name for name, _ in self._disk.stored_partitions())
         return StartError(
             f"broker {self._directory.node_id} is shutting down and keeps its data: the "
             f"controllers do not recognize its directory {self._directory.path} or any of its "

@@ -99,7 +99,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
         return (
             not self._ended
             and partition.leader is not None
-            and partition.offline is None
+            and partition.offline_reason is None
             and partition.leader_epoch == self.leader_epoch
         )
 

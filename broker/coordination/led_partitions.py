@@ -89,7 +89,7 @@ class LedPartitions(Generic[Led]):
             del self._led[index]
             existing.end()
         partition = self._replicas.partition(self._topic, index)
-        if partition is None or partition.leader is None or partition.offline is not None:
+        if partition is None or partition.leader is None or partition.offline_reason is not None:
             return None
         created = self._led[index] = self._make(partition)
         return created

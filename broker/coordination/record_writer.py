@@ -152,14 +152,14 @@ class RecordWriter:
         self,
         records: Sequence[NewRecord],
         producer: ProducerEpoch | None = None,
-        verified_at: Offset | None = None,
+        verification_guard: Offset | None = None,
     ) -> Offset:
         """Append records. Returns the end offset.
 
         Args:
             records: They are written in one batch.
             producer: For records that belong to this producer's transaction.
-            verified_at: See `Partition.append_as_leader`.
+            verification_guard: See `Partition.append_as_leader`.
 
         Raises:
             ApiError: They were not written.
@@ -179,7 +179,7 @@ class RecordWriter:
             if not self._leads():
                 raise ApiError(ErrorCode.NOT_COORDINATOR, "another broker is the leader")
             appended = self._partition.append_from_coordinator(
-                memoryview(bytearray(batch)), verified_at
+                memoryview(bytearray(batch)), verification_guard
             )
             return appended.end_offset
         except ApiError as error:

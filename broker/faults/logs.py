@@ -155,11 +155,11 @@ def _changed(
         return batch
     if then in (TOMBSTONE, UNDECODABLE):
         odd = records[0]._replace(value=None if then == TOMBSTONE else UNDECODABLE_VALUE)
-        partition.append_as_leader(_batch([odd]), needs_in_sync=True)
+        partition.append_as_leader(_batch([odd]), requires_min_isr=True)
         return batch
     if then == PRODUCTION_LOG:
         for record in records[:-1]:
-            partition.append_as_leader(_batch([record]), needs_in_sync=True)
+            partition.append_as_leader(_batch([record]), requires_min_isr=True)
             partition.end_transaction(MARKER)
         return _batch(records[-1:])
     if then != NO_KEY:

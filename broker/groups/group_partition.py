@@ -423,7 +423,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         group_id: str,
         producer: ProducerEpoch,
         offsets: Mapping[PartitionKey, CommittedOffset],
-        verified_at: Offset | None,
+        verification_guard: Offset | None,
     ) -> "asyncio.Future[ErrorCode]":
         """Write offsets in a transaction. They become valid when it is committed, see
         `end_transaction`. Returns the outcome of writing them.
@@ -436,7 +436,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             for key, value in offsets.items()
         ]
         records = [group_records.offset_record(change.offset, change.value) for change in changes]
-        end_offset = self._log.append(records, producer, verified_at)
+        end_offset = self._log.append(records, producer, verification_guard)
         self._uncommitted.add(group_id, changes, end_offset)
         return self._outcome(end_offset)
 

@@ -111,7 +111,7 @@ async def offset_ranges_of(
     for key in keys:
         partition = replicas.partition(*key)
         topic = image.topics.named(key[0])
-        if partition is not None and partition.usable:
+        if partition is not None and partition.is_usable:
             logs[key] = OffsetRange(partition.log_start_offset, partition.high_watermark)
         elif topic is not None and 0 <= key[1] < len(topic.partitions):
             elsewhere.setdefault(topic.partitions[key[1]].leader, []).append(key)

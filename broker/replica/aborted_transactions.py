@@ -17,8 +17,8 @@ from typing import NamedTuple
 from klamm.common.ids import Offset
 from klamm.storage.record_batch import BatchHeader
 
-ENCODE_TRANSACTIONS = 1_000
-DECODE_BYTES = 64 * 1024
+ENCODE_CHUNK_TRANSACTIONS = 1_000
+DECODE_CHUNK_BYTES = 64 * 1024
 """How much is converted to or from JSON in one call. No other thread runs during such a call."""
 
 
@@ -28,7 +28,7 @@ class AbortedTxn(NamedTuple):
     producer_id: int
     first_offset: Offset
     marker_offset: Offset
-    open_from: Offset
+    last_stable_offset: Offset
     """The first offset of the oldest transaction that was open when this one ended; if none was,
     the offset after the marker. Every transaction that ends later has its records at or after this
     offset."""
@@ -37,7 +37,7 @@ class AbortedTxn(NamedTuple):
 _FIELDS = len(AbortedTxn._fields)
 _FIRST_FIELD = AbortedTxn._fields.index("first_offset")
 _MARKER_FIELD = AbortedTxn._fields.index("marker_offset")
-_OPEN_FROM_FIELD = AbortedTxn._fields.index("open_from")
+_LAST_STABLE_FIELD = AbortedTxn._fields.index("last_stable_offset")
 
 
 class AbortedTransactions:
@@ -51,40 +51,40 @@ class AbortedTransactions:
         return len(self._numbers) // _FIELDS
 
     def __iter__(self) -> Iterator[AbortedTxn]:
-        return map(self._at, range(0, len(self._numbers), _FIELDS))
+        return map(self._transaction_at, range(0, len(self._numbers), _FIELDS))
 
     def append(self, transaction: AbortedTxn) -> None:
         self._numbers.extend(transaction)
 
     def copy(self) -> "AbortedTransactions":
-        copied = AbortedTransactions()
-        copied._numbers = self._numbers[:]
-        return copied
+        duplicate = AbortedTransactions()
+        duplicate._numbers = self._numbers[:]
+        return duplicate
 
-    def between(self, start: Offset, end: Offset) -> list[AbortedTxn]:
+    def overlapping(self, start: Offset, end: Offset) -> list[AbortedTxn]:
         """Return the transactions with records or a marker from `start` up to `end`."""
-        found: list[AbortedTxn] = []
+        transactions: list[AbortedTxn] = []
         numbers = self._numbers
         # This passes every abort during a long transaction, so it builds only those that it needs.
-        for position in range(self._position(start), len(numbers), _FIELDS):
+        for position in range(self._position_of(start), len(numbers), _FIELDS):
             if numbers[position + _FIRST_FIELD] < end:
-                found.append(self._at(position))
-            if numbers[position + _OPEN_FROM_FIELD] >= end:
+                transactions.append(self._transaction_at(position))
+            if numbers[position + _LAST_STABLE_FIELD] >= end:
                 break
-        return found
+        return transactions
 
     def remove_before(self, offset: Offset) -> None:
         """Remove the transactions whose markers are before this offset."""
-        del self._numbers[: self._position(offset)]
+        del self._numbers[: self._position_of(offset)]
 
     def remove_from(self, offset: Offset) -> None:
         """Remove the transactions whose markers are at or after this offset."""
-        del self._numbers[self._position(offset) :]
+        del self._numbers[self._position_of(offset) :]
 
     def json_pieces(self) -> Iterator[bytes]:
         """Encode the transactions as a JSON array of arrays without spaces, in small pieces."""
         yield b"["
-        step = ENCODE_TRANSACTIONS * _FIELDS
+        step = ENCODE_CHUNK_TRANSACTIONS * _FIELDS
         for position in range(0, len(self._numbers), step):
             numbers = tuple(self._numbers[position : position + step])
             template = b",".join([b"[%d,%d,%d,%d]"] * (len(numbers) // _FIELDS))
@@ -105,7 +105,7 @@ class AbortedTransactions:
         decoded = AbortedTransactions()
         position = start + 1
         while position < end - 1:
-            separator = data.find(b",[", position + DECODE_BYTES, end)
+            separator = data.find(b",[", position + DECODE_CHUNK_BYTES, end)
             piece_end = end - 1 if separator < 0 else separator
             transactions = json.loads(b"[%b]" % data[position:piece_end])
             if any(len(fields) != _FIELDS for fields in transactions):
@@ -114,12 +114,12 @@ class AbortedTransactions:
             position = piece_end + 1
         return decoded
 
-    def _position(self, offset: int) -> int:
+    def _position_of(self, offset: int) -> int:
         """Where in `_numbers` the first transaction with a marker at or after `offset` starts."""
         markers = range(_MARKER_FIELD, len(self._numbers), _FIELDS)
         return _FIELDS * bisect_left(markers, offset, key=self._numbers.__getitem__)
 
-    def _at(self, position: int) -> AbortedTxn:
+    def _transaction_at(self, position: int) -> AbortedTxn:
         return AbortedTxn._make(self._numbers[position : position + _FIELDS])
 
 

@@ -23,13 +23,13 @@ class ReadableBytes:
         """For all readers: grows whenever data has been loaded from the disk for one of them."""
         self._uncommitted: deque[tuple[Offset, int]] = deque()
         """For each batch above the high watermark: its end offset, and `appended` after it."""
-        self._segment = Offset(0)
+        self._segment_base_offset = Offset(0)
 
-    def on_appended(self, size_bytes: int, end_offset: Offset, segment: Offset) -> None:
-        """`segment` is the active segment's base offset. A new segment counts as a change, because
-        a fetch in the previous one has nothing more to wait for."""
-        if segment != self._segment:
-            self._segment = segment
+    def on_appended(self, size_bytes: int, end_offset: Offset, segment_base_offset: Offset) -> None:
+        """`segment_base_offset` is the active segment's base offset. A new segment counts as a
+        change, because a fetch in the previous one has nothing more to wait for."""
+        if segment_base_offset != self._segment_base_offset:
+            self._segment_base_offset = segment_base_offset
             self.appended += CHANGE_BYTES
         self.appended += size_bytes
         self._uncommitted.append((end_offset, self.appended))

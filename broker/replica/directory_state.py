@@ -169,17 +169,17 @@ def decide(
     if assignment is None or directory.topic_id not in (None, assignment.topic_id):
         return _decide_unassigned(directory.state, is_history_followed)
     partition = assignment.partition
-    if directory.state is State.UNIDENTIFIED and _can_copy(partition, me):
+    if directory.state is State.UNIDENTIFIED and _can_replace_with_empty_log(partition, me):
         reason = "its topic id cannot be read; it will be replaced by the leader's log"
         return Verdict(Action.KEEP_AS_STRAY, reason)
     if directory.state in NOT_OPENED:
         return Verdict(Action.WAIT)
     if directory.state in UNCHECKED:
-        return _check(directory.last_epoch, partition, me, is_history_followed)
+        return _decide_by_epoch(directory.last_epoch, partition, me, is_history_followed)
     return Verdict(Action.OPEN)
 
 
-def _check(
+def _decide_by_epoch(
     last_epoch: Epoch, partition: PartitionImage, me: NodeId, is_history_followed: bool
 ) -> Verdict:
     """Compare the epoch of a log's last record with the metadata."""
@@ -222,7 +222,7 @@ def _decide_before_truncation(partition: PartitionImage, me: NodeId) -> Verdict:
     return Verdict(Action.KEEP_AS_STRAY, reason)
 
 
-def _can_copy(partition: PartitionImage, me: NodeId) -> bool:
+def _can_replace_with_empty_log(partition: PartitionImage, me: NodeId) -> bool:
     """Whether an empty log may replace this replica: another broker leads, and the controllers know
     that this one is incomplete until it has caught up."""
     return me in partition.lost and partition.leader not in (NO_NODE, me)

@@ -15,7 +15,7 @@ from enum import Enum
 
 from klamm.common.errors import NoSpaceError
 
-RESERVE_SHARE = 8
+RESERVE_DIVISOR = 8
 """Limits the reserve on small disks: it is at most the disk's size divided by this number."""
 
 PARTITION_BYTES = 16 * 1024
@@ -25,10 +25,11 @@ CHECKS_PER_RESERVE = 64
 """The free space is reread whenever the reserve divided by this number has been written, because
 other brokers may be filling the same disk."""
 
-SEGMENT_SHARE = 16
+SEGMENT_DIVISOR = 16
 SEGMENT_BYTES_MIN = 1024 * 1024
-"""A segment takes at most the disk's size divided by SEGMENT_SHARE, but may always take this much.
-Only whole segments are deleted, so one that fills the disk would leave retention nothing to do."""
+"""A segment takes at most the disk's size divided by SEGMENT_DIVISOR, but may always take this
+much. Only whole segments are deleted, so one that fills the disk would leave retention nothing to
+do."""
 
 
 class Priority(Enum):
@@ -46,25 +47,25 @@ class DiskReserve:
         directory: str,
         disk_space: Callable[[], tuple[int, int]],
         reserved_bytes: int,
-        partitions: Callable[[], int],
+        partition_count: Callable[[], int],
     ) -> None:
         """
         Args:
             directory: The log directory, for error messages.
             disk_space: Returns the free and the total bytes of the disk, or raises OSError.
             reserved_bytes: The reserve of a broker without partitions on a large disk.
-            partitions: Returns the number of partitions on this broker.
+            partition_count: Returns the number of partitions on this broker.
         """
         self._directory = directory
         self._disk_space = disk_space
         self._reserved_bytes = reserved_bytes
-        self._partitions = partitions
+        self._partition_count = partition_count
         self._unchecked_bytes = 0
         """Bytes that may be written before the free space is read again."""
         self._refused_bytes = 0
         """The size of the last rejected client write, until it would fit."""
 
-    def take(self, size_bytes: int, priority: Priority) -> None:
+    def allocate(self, size_bytes: int, priority: Priority) -> None:
         """Check that `size_bytes` may be written now, and count them as used.
 
         Raises:
@@ -78,7 +79,7 @@ class DiskReserve:
             self._unchecked_bytes = 0
             if priority is Priority.CLIENTS:
                 self._refused_bytes = size_bytes
-            raise self._error(free_bytes, reserve_bytes)
+            raise self._no_space_error(free_bytes, reserve_bytes)
         spare_bytes = max(0, free_bytes - size_bytes - reserve_bytes)
         self._unchecked_bytes = min(spare_bytes, reserve_bytes // CHECKS_PER_RESERVE)
 
@@ -92,19 +93,19 @@ class DiskReserve:
         free_bytes, reserve_bytes = self._measure()
         if free_bytes - reserve_bytes < max(self._refused_bytes, 1):
             self._unchecked_bytes = 0
-            raise self._error(free_bytes, reserve_bytes)
+            raise self._no_space_error(free_bytes, reserve_bytes)
         self._refused_bytes = 0
 
     def segment_bytes_max(self) -> int:
         """The limit for the size of a segment on this disk."""
         _, total_bytes = self._read_disk_space()
-        return max(SEGMENT_BYTES_MIN, total_bytes // SEGMENT_SHARE)
+        return max(SEGMENT_BYTES_MIN, total_bytes // SEGMENT_DIVISOR)
 
     def _measure(self) -> tuple[int, int]:
         """The free bytes, and the size of the reserve."""
         free_bytes, total_bytes = self._read_disk_space()
-        wanted_bytes = self._reserved_bytes + PARTITION_BYTES * self._partitions()
-        return free_bytes, min(wanted_bytes, total_bytes // RESERVE_SHARE)
+        wanted_bytes = self._reserved_bytes + PARTITION_BYTES * self._partition_count()
+        return free_bytes, min(wanted_bytes, total_bytes // RESERVE_DIVISOR)
 
     def _read_disk_space(self) -> tuple[int, int]:
         """A file system that does not report its size counts as unlimited. Writes will report its
@@ -115,6 +116,6 @@ class DiskReserve:
             return sys.maxsize, sys.maxsize
         return (free_bytes, total_bytes) if total_bytes else (sys.maxsize, sys.maxsize)
 
-    def _error(self, free_bytes: int, reserve_bytes: int) -> NoSpaceError:
+    def _no_space_error(self, free_bytes: int, reserve_bytes: int) -> NoSpaceError:
         detail = f"{free_bytes} bytes are free, and {reserve_bytes} are reserved"
         return NoSpaceError(self._directory, detail=detail)

@@ -23,11 +23,11 @@ from klamm.storage.files import Files
 
 PROBE_INTERVAL_S = 1.0
 
-REPORT_S = 1.0
+REPORT_TIMEOUT_S = 1.0
 """How long the broker tries to report its logs before it exits."""
 REPORT_CHECK_S = 0.01
 
-FAILED = frozenset(
+DISK_FAILURE_ERRNOS = frozenset(
     {errno.EIO, errno.EROFS, errno.ENODEV, errno.ENXIO, errno.ESHUTDOWN, errno.ESTALE}
 )
 """The errors that indicate a failed file system, as opposed to a full disk or too many open
@@ -70,7 +70,7 @@ class DiskWatch:
                 break
         is_reporting = self._abandon()
         with suppress(TimeoutError):
-            async with asyncio.timeout(REPORT_S):
+            async with asyncio.timeout(REPORT_TIMEOUT_S):
                 while not self._are_reports_received():  # noqa: ASYNC110 - once, for a second
                     await asyncio.sleep(REPORT_CHECK_S)
         advice = "Repair or replace the disk, and start the broker again."
@@ -89,6 +89,6 @@ class DiskWatch:
         try:
             await asyncio.to_thread(self._files.probe, self._directory)
         except OSError as error:
-            if error.errno in FAILED:
+            if error.errno in DISK_FAILURE_ERRNOS:
                 return error
         return None

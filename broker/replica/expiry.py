@@ -10,7 +10,7 @@ from broker.replica import task_failures
 from broker.replica.compaction import Compaction, save_producers_up_to
 from broker.replica.context import ReplicaContext
 from broker.replica.partition import Partition
-from broker.replica.producer_state import adapted_limit
+from broker.replica.producer_state import next_producer_limit
 from klamm.common.errors import StorageError, UnflushedError, lacks_descriptor
 from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
@@ -19,7 +19,7 @@ from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 
-FIRST_MS = 30_000
+INITIAL_DELAY_MS = 30_000
 """The time from startup to the first retention check, as in Kafka."""
 
 
@@ -29,19 +29,19 @@ async def expire_producers(
     expiration_ms: int,
     limit: int,
     *,
-    everywhere: bool,
+    all_partitions: bool,
 ) -> int:
     """Remove idempotent producers that have expired, and the oldest ones of partitions that have
     more than `limit`. Returns the next limit."""
-    count = 0
+    total_count = 0
     time_slices = TimeSlices()
     for partition in list(partitions):
-        size = len(partition.producers.table)
-        count += size
-        if everywhere or size > limit * 1.1:
+        producer_count = len(partition.producers.table)
+        total_count += producer_count
+        if all_partitions or producer_count > limit * 1.1:
             partition.producers.expire(now_ms, expiration_ms, partition.log_start_offset, limit)
             await time_slices.wait()
-    return adapted_limit(limit, count)
+    return next_producer_limit(limit, total_count)
 
 
 async def expire_all(
@@ -50,7 +50,7 @@ async def expire_all(
     """Delete expired segments until cancelled: periodically, and every few seconds while the disk
     is full."""
     time_slices = TimeSlices()
-    await context.wait_for_shortage(min(interval_ms, FIRST_MS) / 1_000)
+    await context.wait_for_shortage(min(interval_ms, INITIAL_DELAY_MS) / 1_000)
     while True:
         for partition in list(partitions):
             await _expire(partition)
@@ -79,16 +79,16 @@ async def make_older(
 
 async def _expire(partition: Partition, added_since: Callable[[int], int] | None = None) -> None:
     time_slices = TimeSlices()
-    while partition.usable:
+    while partition.is_usable:
         await _expire_confirmed(partition, added_since)
         if "retention" in partition.failed_tasks or not partition.retention.is_confirming:
             return
         if added_since is not None:
-            added_since = _no_time  # The records have already been aged.
+            added_since = _no_added_time  # The records have already been aged.
         await time_slices.wait()
 
 
-def _no_time(_: int) -> int:
+def _no_added_time(_: int) -> int:
     return 0
 
 
@@ -96,14 +96,14 @@ async def _expire_confirmed(partition: Partition, added_since: Callable[[int], i
     with task_failures.guarded(partition, "retention"):
         await partition.prefetcher.prefetch(partition.trial_read_for_expiry)
         async with partition.log.between_flushes():
-            removed = partition.expire(added_since) if partition.usable else ()
-        if removed:
+            removed_segments = partition.expire(added_since) if partition.is_usable else ()
+        if removed_segments:
             await save_producers_up_to(partition, partition.log.log_start_offset)
         # If that snapshot could not be written, the next startup needs these segments.
-        if removed and partition.offline is None:
+        if removed_segments and partition.offline_reason is None:
             try:
                 with task_failures.changing_log():
-                    await asyncio.to_thread(_remove, partition, removed)
+                    await asyncio.to_thread(_remove_segments, partition, removed_segments)
             except (OSError, StorageError) as error:
                 # Without a descriptor, only the sync is missing. The next removal includes it.
                 if not lacks_descriptor(error):
@@ -114,7 +114,7 @@ async def _expire_confirmed(partition: Partition, added_since: Callable[[int], i
                 await save_producers_up_to(partition, partition.log.log_start_offset)
 
 
-def _remove(partition: Partition, segments: Iterable[Segment]) -> None:
+def _remove_segments(partition: Partition, segments: Iterable[Segment]) -> None:
     """Durably delete expired segments. The log's checkpoint first records that the log starts after
     them, or a startup after a crash would mistake them for lost.
 

@@ -17,25 +17,25 @@ class RecentlyFenced:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._at_ms: dict[NodeId, int] = {}
+        self._fenced_at_ms: dict[NodeId, int] = {}
 
-    def note(self, before: MetadataImage, image: MetadataImage) -> None:
+    def on_metadata(self, previous_image: MetadataImage, image: MetadataImage) -> None:
         """Compare a new metadata image with the one before."""
         now_ms = self._clock.monotonic_ms()
-        for broker_id, was in before.brokers.items():
-            now = image.brokers.get(broker_id)
-            if now is None:
-                self._at_ms.pop(broker_id, None)
-            elif now.fenced and not was.fenced and not now.in_controlled_shutdown:
-                self._at_ms[broker_id] = now_ms
+        for broker_id, previous in previous_image.brokers.items():
+            current = image.brokers.get(broker_id)
+            if current is None:
+                self._fenced_at_ms.pop(broker_id, None)
+            elif current.fenced and not previous.fenced and not current.in_controlled_shutdown:
+                self._fenced_at_ms[broker_id] = now_ms
 
-    def list(self, image: MetadataImage) -> tuple[NodeId, ...]:
+    def broker_ids(self, image: MetadataImage) -> tuple[NodeId, ...]:
         """The recently fenced brokers, ordered by id."""
         since_ms = self._clock.monotonic_ms() - RECENTLY_FENCED_MS
-        if self._at_ms:
-            self._at_ms = {
+        if self._fenced_at_ms:
+            self._fenced_at_ms = {
                 broker_id: at_ms
-                for broker_id, at_ms in self._at_ms.items()
+                for broker_id, at_ms in self._fenced_at_ms.items()
                 if at_ms >= since_ms and image.brokers[broker_id].fenced
             }
-        return tuple(sorted(self._at_ms))
+        return tuple(sorted(self._fenced_at_ms))

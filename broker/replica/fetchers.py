@@ -36,12 +36,12 @@ class Fetchers:
         self._broker_epoch = broker_epoch
         self._connect = connect
         self._throttle = throttle
-        self._leader_of: dict[PartitionKey, tuple[NodeId, FollowedPartition]] = {}
+        self._leaders_by_partition: dict[PartitionKey, tuple[NodeId, FollowedPartition]] = {}
         self._fetchers: dict[NodeId, Fetcher] = {}
         self._without_listener: set[NodeId] = set()
         """Brokers that lacked the inter-broker listener when they were to be followed."""
-        self._running: dict[NodeId, asyncio.Task[None]] = {}
-        self._tasks: asyncio.TaskGroup | None = None
+        self._fetcher_tasks: dict[NodeId, asyncio.Task[None]] = {}
+        self._task_group: asyncio.TaskGroup | None = None
 
     def __len__(self) -> int:
         return sum(map(len, self._fetchers.values()))
@@ -50,29 +50,29 @@ class Fetchers:
         """Run the fetchers until cancelled, including those for partitions that are already
         followed."""
         async with asyncio.TaskGroup() as tasks:
-            self._tasks = tasks
+            self._task_group = tasks
             for leader in self._fetchers:
                 self._start(leader)
             try:
                 await asyncio.get_running_loop().create_future()
             finally:
-                self._tasks = None
+                self._task_group = None
 
     def count_unreachable(self) -> int:
         """Count the leaders of followed partitions from which nothing can be fetched."""
         count = sum(fetcher.is_unreachable for fetcher in self._fetchers.values())
         if self._without_listener:
-            leaders = {leader for leader, _ in self._leader_of.values()}
+            leaders = {leader for leader, _ in self._leaders_by_partition.values()}
             count += len(leaders & self._without_listener)
         return count
 
-    def broken_since(self, since_ms: int) -> tuple[NodeId, ...]:
+    def disconnected_since(self, since_ms: int) -> tuple[NodeId, ...]:
         """Leaders whose connection was closed at `since_ms` or later, and that have not answered
         since."""
         return tuple(
             leader
             for leader, fetcher in self._fetchers.items()
-            if fetcher.broken_ms is not None and fetcher.broken_ms >= since_ms
+            if fetcher.disconnected_at_ms is not None and fetcher.disconnected_at_ms >= since_ms
         )
 
     def follow(self, partition: FollowedPartition, leader: NodeId, image: MetadataImage) -> None:
@@ -81,18 +81,18 @@ class Fetchers:
         self.unfollow(partition)
         if leader == NO_NODE:
             return
-        self._leader_of[_key(partition)] = (leader, partition)
+        self._leaders_by_partition[_key(partition)] = (leader, partition)
         fetcher = self._fetchers.get(leader) or self._create_fetcher(leader, image)
         if fetcher is not None:
             fetcher.follow(partition)
 
     def unfollow(self, partition: FollowedPartition) -> None:
-        leader, _ = self._leader_of.pop(_key(partition), (NO_NODE, None))
+        leader, _ = self._leaders_by_partition.pop(_key(partition), (NO_NODE, None))
         fetcher = self._fetchers.get(leader)
         if fetcher is not None:
             fetcher.unfollow(partition)
             if not len(fetcher):
-                self._end(leader)
+                self._stop(leader)
 
     def on_left_isr(self, partition: FollowedPartition, leader: NodeId) -> None:
         """A replica has left the ISR, and still follows `leader`; see `Fetcher.on_left_isr`."""
@@ -104,16 +104,16 @@ class Fetchers:
         for leader, fetcher in list(self._fetchers.items()):
             endpoint = self._endpoint(leader, image)
             if endpoint is None or (endpoint.host, endpoint.port) != (fetcher.host, fetcher.port):
-                self._end(leader)
-        missing: dict[NodeId, list[FollowedPartition]] = {}
-        for leader, partition in self._leader_of.values():
+                self._stop(leader)
+        partitions_without_fetcher: dict[NodeId, list[FollowedPartition]] = {}
+        for leader, partition in self._leaders_by_partition.values():
             if leader not in self._fetchers:
-                missing.setdefault(leader, []).append(partition)
-        for leader, partitions in missing.items():
-            created = self._create_fetcher(leader, image)
-            if created is not None:
+                partitions_without_fetcher.setdefault(leader, []).append(partition)
+        for leader, partitions in partitions_without_fetcher.items():
+            new_fetcher = self._create_fetcher(leader, image)
+            if new_fetcher is not None:
                 for partition in partitions:
-                    created.follow(partition)
+                    new_fetcher.follow(partition)
 
     def _create_fetcher(self, leader: NodeId, image: MetadataImage) -> Fetcher | None:
         endpoint = self._endpoint(leader, image)
@@ -145,14 +145,14 @@ class Fetchers:
         return fetcher
 
     def _start(self, leader: NodeId) -> None:
-        if self._tasks is not None and leader not in self._running:
-            self._running[leader] = self._tasks.create_task(
+        if self._task_group is not None and leader not in self._fetcher_tasks:
+            self._fetcher_tasks[leader] = self._task_group.create_task(
                 self._fetchers[leader].run(), name=f"fetch-from-{leader}"
             )
 
-    def _end(self, leader: NodeId) -> None:
+    def _stop(self, leader: NodeId) -> None:
         del self._fetchers[leader]
-        task = self._running.pop(leader, None)
+        task = self._fetcher_tasks.pop(leader, None)
         if task is not None:
             task.cancel()
 

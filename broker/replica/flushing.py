@@ -39,16 +39,16 @@ OnFailure = Callable[[FlushError], None]
 class FlushTracker:
     """Counts the records of one partition that were appended since its last flush."""
 
-    def __init__(self, data: Log) -> None:
-        self._log = data
-        self._records = 0 if data.is_flushed else data.rewritten_records
-        self._since_ms = 0
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self._unflushed_records = 0 if log.is_flushed else log.rewritten_records
+        self._unflushed_since_ms = 0
 
     def on_appended(self, records: int, now_ms: int, config: TopicConfig) -> UnflushedError | None:
         """Count appended records. Returns and raises like `flush_if_due`."""
-        if not self._records:
-            self._since_ms = now_ms
-        self._records += records
+        if not self._unflushed_records:
+            self._unflushed_since_ms = now_ms
+        self._unflushed_records += records
         return self.flush_if_due(config)
 
     def flush_if_due(self, config: TopicConfig) -> UnflushedError | None:
@@ -59,35 +59,37 @@ class FlushTracker:
         Raises:
             StorageError: The disk failed.
         """
-        if self._records >= config.flush_messages:
+        if self._unflushed_records >= config.flush_messages:
             try:
                 self._log.flush()
             except UnflushedError as error:
                 return error
-            self._records = 0
+            self._unflushed_records = 0
         return None
 
     def has_pending(self, config: TopicConfig) -> bool:
         """Whether there are records that are to be flushed when `flush.ms` has passed."""
-        return self._records > 0 and config.flush_ms < LONG_MAX
+        return self._unflushed_records > 0 and config.flush_ms < LONG_MAX
 
     def begin_if_due(self, now_ms: int, config: TopicConfig) -> bool:
         """Whether `flush.ms` has passed. The caller then flushes the log in a thread; if that
         fails, it calls `retry`."""
-        due = self._records > 0 and now_ms - self._since_ms >= config.flush_ms
-        if due:
-            self._records = 0
-        return due
+        is_due = (
+            self._unflushed_records > 0 and now_ms - self._unflushed_since_ms >= config.flush_ms
+        )
+        if is_due:
+            self._unflushed_records = 0
+        return is_due
 
     def retry(self) -> None:
         """Retry a failed flush at the next check."""
-        self._records = max(1, self._records)
+        self._unflushed_records = max(1, self._unflushed_records)
 
 
-async def flush_in_thread(data: Log, on_failure: OnFailure) -> None:
+async def flush_in_thread(log: Log, on_failure: OnFailure) -> None:
     """Flush a log without blocking the event loop. An error is passed to `on_failure`."""
     try:
-        await asyncio.get_running_loop().run_in_executor(FSYNC_THREADS, data.flush)
+        await asyncio.get_running_loop().run_in_executor(FSYNC_THREADS, log.flush)
     except (OSError, StorageError) as error:
         on_failure(error)
 
@@ -102,19 +104,19 @@ class FlushQueue:
 
     def __init__(self) -> None:
         self._queue: asyncio.Queue[Log] = asyncio.Queue()
-        self._waiting: dict[Log, list[_Callbacks]] = {}
+        self._callbacks: dict[Log, list[_Callbacks]] = {}
         """The logs that are queued or being flushed, with the callbacks of everyone who asked."""
 
-    def add(self, data: Log, on_failure: OnFailure, on_ended: Callable[[], None]) -> None:
+    def add(self, log: Log, on_failure: OnFailure, on_ended: Callable[[], None]) -> None:
         """Queue a flush of all the records that a log has now.
 
         Args:
             on_failure: Called with the error if the flush fails.
             on_ended: Called after the flush, or RETRY_S later if it failed.
         """
-        if data not in self._waiting:
-            self._queue.put_nowait(data)
-        self._waiting.setdefault(data, []).append(_Callbacks(on_failure, on_ended))
+        if log not in self._callbacks:
+            self._queue.put_nowait(log)
+        self._callbacks.setdefault(log, []).append(_Callbacks(on_failure, on_ended))
 
     async def run(self) -> None:
         """Flush the logs that are added, until cancelled."""
@@ -127,22 +129,22 @@ class FlushQueue:
         while True:
             job = [await self._queue.get()]
             # Only this worker's share, so that a few logs are still flushed in parallel.
-            others = min(self._queue.qsize() // PARALLEL_FLUSHES, JOB_LOGS_MAX - 1)
-            job += [self._queue.get_nowait() for _ in range(others)]
-            waiter_counts = [len(self._waiting[data]) for data in job]
+            extra_count = min(self._queue.qsize() // PARALLEL_FLUSHES, JOB_LOGS_MAX - 1)
+            job += [self._queue.get_nowait() for _ in range(extra_count)]
+            waiter_counts = [len(self._callbacks[log]) for log in job]
             errors = await loop.run_in_executor(FSYNC_THREADS, _flush_some, job)
-            for data in job[len(errors) :]:
-                self._queue.put_nowait(data)
-            for data, count, error in zip(job, waiter_counts, errors, strict=False):
-                self._on_flushed(data, count, error)
+            for log in job[len(errors) :]:
+                self._queue.put_nowait(log)
+            for log, count, error in zip(job, waiter_counts, errors, strict=False):
+                self._on_flushed(log, count, error)
 
-    def _on_flushed(self, data: Log, count: int, error: FlushError | None) -> None:
+    def _on_flushed(self, log: Log, count: int, error: FlushError | None) -> None:
         """Notify the first `count` callers. The others asked during the flush, which may have
         missed their records."""
-        waiting = self._waiting.pop(data)
-        for on_failure, on_ended in waiting[count:]:
-            self.add(data, on_failure, on_ended)
-        for on_failure, on_ended in waiting[:count]:
+        callbacks = self._callbacks.pop(log)
+        for on_failure, on_ended in callbacks[count:]:
+            self.add(log, on_failure, on_ended)
+        for on_failure, on_ended in callbacks[:count]:
             if error is None:
                 on_ended()
             else:
@@ -151,13 +153,13 @@ class FlushQueue:
 
 
 def _flush_some(logs: Iterable[Log]) -> list[FlushError | None]:
-    """Flush logs in order for TRIP_S, but at least one. Returns the error, or None, for each log
+    """Flush logs in order for JOB_S, but at least one. Returns the error, or None, for each log
     that was tried."""
     deadline_s = time.monotonic() + JOB_S
     errors: list[FlushError | None] = []
-    for data in logs:
+    for log in logs:
         try:
-            data.flush()
+            log.flush()
         except (OSError, StorageError) as error:
             errors.append(error)
         else:

@@ -31,7 +31,7 @@ class LogPrefetcher:
         self._name = name
         self._log = log
         self._pool = pool
-        self.deferred: Hashable | None = None
+        self.deferred_key: Hashable | None = None
         """The key of the last read that missed the page cache, if no load has followed it."""
         self._wake: Callable[[], None] | None = None
         """Set only by a load, so that other partitions are not part of a reference cycle."""
@@ -62,7 +62,7 @@ class LogPrefetcher:
             await self._load(read, lane, timeout_s)
             if token.is_current and self._is_readable:
                 return read()
-        raise self._changed()
+        raise self._log_changed_error()
 
     async def prefetch(
         self, trial_read: TrialRead, lane: Lane = Lane.REPLAYS, timeout_s: float | None = None
@@ -86,8 +86,8 @@ class LogPrefetcher:
         """Load what `trial_read` reads in the background, unless that is already running for this
         key, and then call `wake`, which wakes all the log's readers. Returns False if the caller
         has to block on the disk instead."""
-        if key == self.deferred:
-            self.deferred = None
+        if key == self.deferred_key:
+            self.deferred_key = None
         if self._has_load_failed:
             self._has_load_failed = False
             return False
@@ -124,7 +124,7 @@ class LogPrefetcher:
                 await self._pool.load(self._while_readable(trial_read), lane)
         except TimeoutError:
             if deadline not in self._deadlines:
-                raise self._changed() from None
+                raise self._log_changed_error() from None
             why = f"{self._name}: the disk has not returned old data within {timeout_s:g} s"
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, why) from None
         finally:
@@ -138,5 +138,5 @@ class LogPrefetcher:
         """The log may be closed or fail between two trial reads."""
         return lambda: trial_read() if self._is_readable else None
 
-    def _changed(self) -> ApiError:
+    def _log_changed_error(self) -> ApiError:
         return ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self._name} changed during a read")

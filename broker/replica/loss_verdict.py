@@ -103,7 +103,9 @@ class LossVerdict(Enum):
     DAMAGED = auto()
 
 
-CERTAIN = frozenset({LossVerdict.LOST_BY_POWER_FAILURE, LossVerdict.LOST, LossVerdict.DAMAGED})
+CERTAIN_LOSSES = frozenset(
+    {LossVerdict.LOST_BY_POWER_FAILURE, LossVerdict.LOST, LossVerdict.DAMAGED}
+)
 """The verdicts that say for certain that records are missing."""
 
 BY_POWER_FAILURE = frozenset(
@@ -112,7 +114,7 @@ BY_POWER_FAILURE = frozenset(
 """The verdicts that a power failure explains, so that the controllers recover by themselves."""
 
 
-class Saved(NamedTuple):
+class SavedLogState(NamedTuple):
     """What the last checkpoint and the marks say about a log."""
 
     high_watermark: Offset = LOG_START
@@ -131,7 +133,7 @@ class Evidence(NamedTuple):
     # At a check.
     end_offset: Offset = LOG_START
     """The end offset of the log, if the log is open."""
-    saved: Saved | None = None
+    saved: SavedLogState | None = None
     """None if the log is neither in the checkpoint nor marked."""
     is_of_another_topic: bool = False
     """The directory's topic id differs from the partition's."""
@@ -159,7 +161,7 @@ class Evidence(NamedTuple):
     since."""
 
 
-class Leader(Enum):
+class Leadership(Enum):
     """Which replica leads a partition."""
 
     NONE = auto()
@@ -167,18 +169,18 @@ class Leader(Enum):
     ANOTHER = auto()
 
     @classmethod
-    def of(cls, leader_id: NodeId, me: NodeId) -> "Leader":
+    def of(cls, leader_id: NodeId, me: NodeId) -> "Leadership":
         return cls.NONE if leader_id == NO_NODE else cls.THIS if leader_id == me else cls.ANOTHER
 
 
-class Standing(NamedTuple):
+class ReplicaStatus(NamedTuple):
     """What the controllers believe about a replica and its partition."""
 
-    leader: Leader
+    leader: Leadership
     is_complete: bool
     """This replica is in the ISR, or is eligible."""
     is_another_complete: bool
-    active_before: tuple[NodeId, ...] = ()
+    previously_active: tuple[NodeId, ...] = ()
     """The replicas whose brokers may have been active when the last process ended, or when the
     disk failed."""
     may_join: bool = False
@@ -188,16 +190,16 @@ class Standing(NamedTuple):
 
     @classmethod
     def of(cls, partition: PartitionImage, me: NodeId) -> Self:
-        complete = {*partition.isr, *partition.elr}
+        complete_replicas = {*partition.isr, *partition.elr}
         return cls(
-            Leader.of(partition.leader, me),
-            me in complete,
-            bool(complete - {me}),
+            Leadership.of(partition.leader, me),
+            me in complete_replicas,
+            bool(complete_replicas - {me}),
             is_last_leader=partition.last_known_leader == me,
         )
 
 
-class Report(NamedTuple):
+class LossReport(NamedTuple):
     """What to tell the controllers; see `isr.LossReports.report`."""
 
     perhaps: bool
@@ -221,7 +223,7 @@ def judge(evidence: Evidence) -> LossVerdict:
 def _judge_at_check(evidence: Evidence) -> LossVerdict:
     """Rows 1 to 12, without regard to power failures."""
     state = evidence.state
-    saved = evidence.saved or Saved()
+    saved = evidence.saved or SavedLogState()
     if state in NOT_CREATED and evidence.is_loss_accepted:
         return LossVerdict.COMPLETE  # A report would keep the partition offline.
     if evidence.is_of_another_topic or state in (State.NO_SPACE_TO_OPEN, State.OPENING):
@@ -252,34 +254,36 @@ def _judge_after_check(evidence: Evidence) -> LossVerdict:
     return LossVerdict.COMPLETE
 
 
-def report_for(evidence: Evidence, standing: Standing) -> Report | None:
+def report_for(evidence: Evidence, status: ReplicaStatus) -> LossReport | None:
     """Return what to report about a replica now, if anything, by the module's last table."""
     verdict = judge(evidence)
-    if not _is_due(verdict, evidence, standing):
+    if not _should_report(verdict, evidence, status):
         return None
-    power_failure = standing.active_before if verdict in BY_POWER_FAILURE else None
-    return Report(perhaps=verdict not in CERTAIN, power_failure=power_failure)
+    power_failure = status.previously_active if verdict in BY_POWER_FAILURE else None
+    return LossReport(perhaps=verdict not in CERTAIN_LOSSES, power_failure=power_failure)
 
 
-def _is_due(verdict: LossVerdict, evidence: Evidence, standing: Standing) -> bool:
+def _should_report(verdict: LossVerdict, evidence: Evidence, status: ReplicaStatus) -> bool:
     if verdict is LossVerdict.COMPLETE:
         return False
     if evidence.has_disk_failed:
         return True  # Its metadata may be too old to show that it is in the ISR.
-    if verdict in BY_POWER_FAILURE and standing.is_last_leader:
+    if verdict in BY_POWER_FAILURE and status.is_last_leader:
         return True
     if verdict is LossVerdict.UNUSABLE:
         # Without a leader, it may be the last complete replica, and nothing waits for it.
-        is_awaited = standing.is_complete or standing.may_join
-        return standing.leader is Leader.THIS or (standing.leader is Leader.ANOTHER and is_awaited)
-    if verdict in CERTAIN and not evidence.is_checked:
+        is_awaited = status.is_complete or status.may_join
+        return status.leader is Leadership.THIS or (
+            status.leader is Leadership.ANOTHER and is_awaited
+        )
+    if verdict in CERTAIN_LOSSES and not evidence.is_checked:
         is_unidentified = evidence.state is State.UNIDENTIFIED
-        return standing.is_complete or standing.leader is Leader.NONE or is_unidentified
+        return status.is_complete or status.leader is Leadership.NONE or is_unidentified
     if verdict is LossVerdict.DAMAGED:
         # The last complete replica may have stopped when its report arrives.
-        can_hand_over = standing.leader is Leader.THIS and standing.is_another_complete
-        return evidence.has_damaged_batch and (standing.leader is Leader.ANOTHER or can_hand_over)
-    return standing.is_complete
+        can_hand_over = status.leader is Leadership.THIS and status.is_another_complete
+        return evidence.has_damaged_batch and (status.leader is Leadership.ANOTHER or can_hand_over)
+    return status.is_complete
 
 
 def is_end_needed(partition: PartitionImage, *, is_active: bool, has_lost_power: bool) -> bool:

@@ -19,15 +19,15 @@ from klamm.storage.records import (
     control_type,
 )
 
-_VALUE = struct.Struct(">hi")
-_ENDS = (ControlType.ABORT, ControlType.COMMIT)
+_VALUE_FORMAT = struct.Struct(">hi")
+_MARKER_TYPES = (ControlType.ABORT, ControlType.COMMIT)
 
 
 def marker_batch(marker: Marker, leader_epoch: Epoch, timestamp_ms: int) -> bytearray:
     """Create a marker's batch. It gets its offset when it is appended."""
     record = NewRecord(
         key=control_key(ControlType.COMMIT if marker.is_commit else ControlType.ABORT),
-        value=_VALUE.pack(0, marker.coordinator_epoch),
+        value=_VALUE_FORMAT.pack(0, marker.coordinator_epoch),
     )
     return bytearray(
         build_batch(
@@ -52,14 +52,14 @@ def read_marker(header: BatchHeader, batch: bytes | memoryview) -> Marker | None
     for record in walk_records(batch):
         kind = control_type(record.key)
         value = record.value or b""
-        if kind not in _ENDS:
+        if kind not in _MARKER_TYPES:
             return None
-        if len(value) < _VALUE.size:
+        if len(value) < _VALUE_FORMAT.size:
             raise CorruptBatchError(f"the marker at offset {record.offset} has {len(value)} bytes")
         return Marker(
             producer_id=header.producer_id,
             epoch=header.producer_epoch,
             is_commit=kind == ControlType.COMMIT,
-            coordinator_epoch=_VALUE.unpack_from(value)[1],
+            coordinator_epoch=_VALUE_FORMAT.unpack_from(value)[1],
         )
     return None

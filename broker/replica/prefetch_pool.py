@@ -63,7 +63,7 @@ class Lane(Enum):
     """Consumers, followers that are catching up, and background work."""
 
 
-_POOLS = {lane: ThreadPoolExecutor(THREADS, thread_name_prefix=lane.value) for lane in Lane}
+_EXECUTORS = {lane: ThreadPoolExecutor(THREADS, thread_name_prefix=lane.value) for lane in Lane}
 
 
 def cache_miss_of(trial_read: TrialRead) -> NotCachedError | None:
@@ -83,21 +83,21 @@ class PrefetchPool:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._free_threads = {lane: asyncio.Semaphore(THREADS) for lane in Lane}
-        self._background: dict[Hashable, asyncio.Task[bool]] = {}
+        self._background_loads: dict[Hashable, asyncio.Task[bool]] = {}
         self._rejected_readers: dict[Callable[[bool], None], None] = {}
         """The readers that have been told to retry; see BACKGROUND_MAX."""
-        self._running = 0
+        self._running_count = 0
         self._progress_ms = 0
         """When a load last made progress, or started while no other was running."""
         self._was_hanging = False
 
     def is_hanging(self) -> bool:
         """Whether the disk hangs; see HANG_MS. Each change is logged."""
-        silent_ms = self._clock.monotonic_ms() - self._progress_ms
-        is_hanging = self._running > 0 and silent_ms >= HANG_MS
+        stalled_ms = self._clock.monotonic_ms() - self._progress_ms
+        is_hanging = self._running_count > 0 and stalled_ms >= HANG_MS
         if is_hanging and not self._was_hanging:
             _log.error(
-                "the disk is hanging: asking to be fenced until it responds", for_ms=silent_ms
+                "the disk is hanging: asking to be fenced until it responds", for_ms=stalled_ms
             )
         elif self._was_hanging and not is_hanging:
             _log.info("the disk is responding again")
@@ -117,21 +117,21 @@ class PrefetchPool:
         # may be waiting. The read then keeps the thread, or it would queue behind all of them again
         # after each miss.
         await free_threads.acquire()
-        loading = None
+        load_future = None
         try:
             for _ in range(MISSES_MAX):
                 miss = cache_miss_of(trial_read)
                 if miss is None:
                     return True
-                loading = self._start(miss.load, lane)
-                if not await asyncio.shield(loading):
+                load_future = self._start(miss.load, lane)
+                if not await asyncio.shield(load_future):
                     return False
             return False
         finally:
-            if loading is None or loading.done():
+            if load_future is None or load_future.done():
                 free_threads.release()
             else:
-                loading.add_done_callback(lambda _: free_threads.release())
+                load_future.add_done_callback(lambda _: free_threads.release())
 
     def _start(self, load: Iterator[None], lane: Lane) -> "asyncio.Future[bool]":
         """Run a load in the thread that the caller has acquired."""
@@ -145,37 +145,37 @@ class PrefetchPool:
             return True
 
         def on_done(_: object) -> None:
-            self._running -= 1
+            self._running_count -= 1
 
-        loading = asyncio.get_running_loop().run_in_executor(_POOLS[lane], run)
-        if not self._running:
+        load_future = asyncio.get_running_loop().run_in_executor(_EXECUTORS[lane], run)
+        if not self._running_count:
             self._progress_ms = self._clock.monotonic_ms()
-        self._running += 1
-        loading.add_done_callback(on_done)
-        return loading
+        self._running_count += 1
+        load_future.add_done_callback(on_done)
+        return load_future
 
     def begin(
         self, key: Hashable, trial_read: TrialRead, lane: Lane, on_ended: Callable[[bool], None]
     ) -> None:
         """Run `load` in the background, unless it is already running for this key. `on_ended`
         receives its result."""
-        if (key, lane) in self._background:
+        if (key, lane) in self._background_loads:
             return
-        if lane is Lane.REPLAYS and len(self._background) >= BACKGROUND_MAX:
+        if lane is Lane.REPLAYS and len(self._background_loads) >= BACKGROUND_MAX:
             if not self._rejected_readers:
                 asyncio.get_running_loop().call_later(RETRY_S, self._wake_rejected_readers)
             self._rejected_readers[on_ended] = None
             return
-        task = self._background[key, lane] = asyncio.create_task(self.load(trial_read, lane))
+        task = self._background_loads[key, lane] = asyncio.create_task(self.load(trial_read, lane))
         task.add_done_callback(partial(self._on_ended, (key, lane), on_ended))
 
     @property
     def has_background_loads(self) -> bool:
-        return bool(self._background)
+        return bool(self._background_loads)
 
     def is_loading(self, key: Hashable, lane: Lane) -> bool:
         """Whether `begin` has queued a load for this key that has not ended."""
-        return bool(self._background) and (key, lane) in self._background
+        return bool(self._background_loads) and (key, lane) in self._background_loads
 
     def _wake_rejected_readers(self) -> None:
         readers = self._rejected_readers
@@ -186,11 +186,11 @@ class PrefetchPool:
     def _on_ended(
         self, key: Hashable, on_ended: Callable[[bool], None], task: "asyncio.Task[bool]"
     ) -> None:
-        del self._background[key]
+        del self._background_loads[key]
         if not task.cancelled():
             # If the trial read hit a bug, the real read hits it too, and reports it.
             on_ended(task.exception() is None and task.result())
 
     async def close(self) -> None:
         """Cancel the loads in the background."""
-        await node.cancel_and_wait(list(self._background.values()))
+        await node.cancel_and_wait(list(self._background_loads.values()))

@@ -5,12 +5,12 @@
                         and the response has the offset that it got the first time
 
     transactions  … data data ··· data MARKER ▸ the next batch begins another transaction, if
-                    └ began_at         └ ended_at   the coordinator knows of it (KIP-890)
+                    └ first offset     └ last marker   the coordinator knows of it (KIP-890)
 
 The table is immutable and is derived from the log. Leaders, followers and restarted brokers
 therefore compute the same table, and duplicates are detected even after a leader change. However,
-each replica decides for itself when to forget idle producers (see `expired`). As in Kafka, an
-idempotent producer may have five batches in flight (`max.in.flight.requests.per.connection`).
+each replica decides for itself when to forget idle producers (see `without_expired`). As in Kafka,
+an idempotent producer may have five batches in flight (`max.in.flight.requests.per.connection`).
 Source: KIP-98, KIP-360, KIP-890, KIP-1228.
 """
 
@@ -66,12 +66,12 @@ class Producer:
     epoch: int
     batches: tuple[ProducedBatch, ...]
     """The last batches, the oldest first. Empty if the epoch was raised by a transaction marker."""
-    seen_ms: int
+    last_append_ms: int
     """When this broker last appended a batch of the producer, by its monotonic clock. Used only for
     expiry."""
-    began_at: Offset = NO_OFFSET
+    txn_first_offset: Offset = NO_OFFSET
     """First offset of its open transaction in this partition; NO_OFFSET if none is open."""
-    ended_at: Offset = NO_OFFSET
+    last_marker_offset: Offset = NO_OFFSET
     """Offset of the marker that ended its last transaction; NO_OFFSET if none has ended."""
     coordinator_epoch: int = -1
     """Epoch of the transaction coordinator that wrote the last marker."""
@@ -140,24 +140,24 @@ def check(
             five.
         INVALID_PRODUCER_EPOCH: There is a newer epoch of the producer.
     """
-    known = producers.get(batch.producer_id)
-    if known is None:
+    producer = producers.get(batch.producer_id)
+    if producer is None:
         # Its state may have expired, so any sequence number is accepted. If it has never written
         # here, the batches before this one are missing (KAFKA-15591).
         is_gap = is_new and batch.first_sequence != 0
         return ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER if is_gap else ErrorCode.NONE
-    if batch.epoch < known.epoch:
+    if batch.epoch < producer.epoch:
         return ErrorCode.INVALID_PRODUCER_EPOCH
-    if batch.epoch > known.epoch:
-        fresh = batch.first_sequence == 0
-        return ErrorCode.NONE if fresh else ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-    for known_batch in known.batches:
+    if batch.epoch > producer.epoch:
+        starts_at_zero = batch.first_sequence == 0
+        return ErrorCode.NONE if starts_at_zero else ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    for previous_batch in producer.batches:
         if (
-            known_batch.first_sequence == batch.first_sequence
-            and known_batch.last_sequence == batch.last_sequence
+            previous_batch.first_sequence == batch.first_sequence
+            and previous_batch.last_sequence == batch.last_sequence
         ):
-            return Duplicate(known_batch.base_offset, known_batch.last_offset)
-    last_sequence = known.batches[-1].last_sequence if known.batches else NO_SEQUENCE
+            return Duplicate(previous_batch.base_offset, previous_batch.last_offset)
+    last_sequence = producer.batches[-1].last_sequence if producer.batches else NO_SEQUENCE
     if batch.first_sequence != (last_sequence + 1) % (SEQUENCE_MAX + 1):
         return ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     return ErrorCode.NONE
@@ -165,19 +165,21 @@ def check(
 
 def in_transaction(producers: Producers, producer_id: int, epoch: int) -> bool:
     """Whether this producer has an open transaction with records in this partition."""
-    known = producers.get(producer_id)
-    return known is not None and known.began_at != NO_OFFSET and known.epoch == epoch
+    producer = producers.get(producer_id)
+    return (
+        producer is not None and producer.txn_first_offset != NO_OFFSET and producer.epoch == epoch
+    )
 
 
-def last_end(producers: Producers, producer_id: int) -> Offset:
+def last_marker_offset(producers: Producers, producer_id: int) -> Offset:
     """Offset of the marker that ended the producer's last transaction; NO_OFFSET if none has
     ended."""
-    known = producers.get(producer_id)
-    return NO_OFFSET if known is None else known.ended_at
+    producer = producers.get(producer_id)
+    return NO_OFFSET if producer is None else producer.last_marker_offset
 
 
 def check_transaction(
-    producers: Producers, batch: IncomingBatch, verified_at: Offset | None
+    producers: Producers, batch: IncomingBatch, verification_guard: Offset | None
 ) -> ErrorCode:
     """Whether this batch may be appended as part of a transaction, or outside of one. Returns NONE
     or INVALID_TXN_STATE.
@@ -185,19 +187,19 @@ def check_transaction(
     Args:
         producers: The partition's table.
         batch: The batch's producer fields.
-        verified_at: The value of `last_end` just before the coordinator confirmed that the
-            partition belongs to the open transaction, or None if it was not asked. If the value has
-            changed, that transaction has since ended, and the batch would open another one that
-            nobody would end.
+        verification_guard: The value of `last_marker_offset` just before the coordinator confirmed
+            that the partition belongs to the open transaction, or None if it was not asked. If the
+            value has changed, that transaction has since ended, and the batch would open another
+            one that nobody would end.
     """
     if not batch.is_transactional:
-        known = producers.get(batch.producer_id)
-        is_open = known is not None and known.began_at != NO_OFFSET
+        producer = producers.get(batch.producer_id)
+        is_open = producer is not None and producer.txn_first_offset != NO_OFFSET
         return ErrorCode.INVALID_TXN_STATE if is_open else ErrorCode.NONE
     if in_transaction(producers, batch.producer_id, batch.epoch):
         return ErrorCode.NONE
-    is_in_time = verified_at == last_end(producers, batch.producer_id)
-    return ErrorCode.NONE if is_in_time else ErrorCode.INVALID_TXN_STATE
+    is_verified = verification_guard == last_marker_offset(producers, batch.producer_id)
+    return ErrorCode.NONE if is_verified else ErrorCode.INVALID_TXN_STATE
 
 
 def check_marker(producers: Producers, marker: Marker) -> Duplicate | ErrorCode:
@@ -210,93 +212,95 @@ def check_marker(producers: Producers, marker: Marker) -> Duplicate | ErrorCode:
             began after the one that this marker ends (KIP-1228).
         TRANSACTION_COORDINATOR_FENCED: A newer coordinator has written a marker.
     """
-    known = producers.get(marker.producer_id)
-    if known is None:
+    producer = producers.get(marker.producer_id)
+    if producer is None:
         return ErrorCode.NONE
-    if marker.epoch < known.epoch:
+    if marker.epoch < producer.epoch:
         return ErrorCode.INVALID_PRODUCER_EPOCH
-    if marker.coordinator_epoch < known.coordinator_epoch:
+    if marker.coordinator_epoch < producer.coordinator_epoch:
         return ErrorCode.TRANSACTION_COORDINATOR_FENCED
-    if marker.transaction_version < TRANSACTION_V2 or marker.epoch > known.epoch:
+    if marker.transaction_version < TRANSACTION_V2 or marker.epoch > producer.epoch:
         return ErrorCode.NONE
-    if known.began_at != NO_OFFSET:
+    if producer.txn_first_offset != NO_OFFSET:
         # No transaction follows the last epoch, so one that is open in it must be able to end.
         return ErrorCode.NONE if marker.epoch == EPOCH_MAX else ErrorCode.INVALID_PRODUCER_EPOCH
-    if known.ended_at != NO_OFFSET:
-        return Duplicate(known.ended_at, known.ended_at)
+    if producer.last_marker_offset != NO_OFFSET:
+        return Duplicate(producer.last_marker_offset, producer.last_marker_offset)
     return ErrorCode.NONE
 
 
-def appended(
+def with_batch(
     producers: Producers, batch: IncomingBatch, base_offset: Offset, now_ms: int
 ) -> Producers:
     """The table after the batch was appended at `base_offset`.
 
     It checks nothing: a follower appends what the leader has accepted.
     """
-    entry = ProducedBatch(
+    produced_batch = ProducedBatch(
         first_sequence=batch.first_sequence,
         last_sequence=batch.last_sequence,
         base_offset=base_offset,
         last_offset=Offset(base_offset + batch.last_offset_delta),
     )
-    known = producers.get(batch.producer_id)
-    if known is None:
-        known = Producer(epoch=batch.epoch, batches=(), seen_ms=now_ms)
-    batches = known.batches if known.epoch == batch.epoch else ()
-    began_at = known.began_at
-    if batch.is_transactional and began_at == NO_OFFSET:
-        began_at = base_offset
-    updated = Producer(
+    producer = producers.get(batch.producer_id)
+    if producer is None:
+        producer = Producer(epoch=batch.epoch, batches=(), last_append_ms=now_ms)
+    batches = producer.batches if producer.epoch == batch.epoch else ()
+    txn_first_offset = producer.txn_first_offset
+    if batch.is_transactional and txn_first_offset == NO_OFFSET:
+        txn_first_offset = base_offset
+    updated_producer = Producer(
         epoch=batch.epoch,
-        batches=(*batches[1 - REMEMBERED_BATCHES_MAX :], entry),
-        seen_ms=now_ms,
-        began_at=began_at,
-        ended_at=known.ended_at,
-        coordinator_epoch=known.coordinator_epoch,
+        batches=(*batches[1 - REMEMBERED_BATCHES_MAX :], produced_batch),
+        last_append_ms=now_ms,
+        txn_first_offset=txn_first_offset,
+        last_marker_offset=producer.last_marker_offset,
+        coordinator_epoch=producer.coordinator_epoch,
         timestamp_ms=batch.timestamp_ms,
     )
-    return producers.set(batch.producer_id, updated)
+    return producers.set(batch.producer_id, updated_producer)
 
 
-def ended(producers: Producers, marker: Marker, offset: Offset, now_ms: int) -> Producers:
+def with_marker(producers: Producers, marker: Marker, offset: Offset, now_ms: int) -> Producers:
     """The table after the marker was appended at `offset`."""
-    known = producers.get(marker.producer_id)
-    if known is None:
-        known = Producer(epoch=marker.epoch, batches=(), seen_ms=now_ms)
-    updated = replace(
-        known,
+    producer = producers.get(marker.producer_id)
+    if producer is None:
+        producer = Producer(epoch=marker.epoch, batches=(), last_append_ms=now_ms)
+    updated_producer = replace(
+        producer,
         epoch=marker.epoch,
-        batches=known.batches if known.epoch == marker.epoch else (),
-        seen_ms=now_ms,
-        began_at=NO_OFFSET,
-        ended_at=offset,
+        batches=producer.batches if producer.epoch == marker.epoch else (),
+        last_append_ms=now_ms,
+        txn_first_offset=NO_OFFSET,
+        last_marker_offset=offset,
         coordinator_epoch=marker.coordinator_epoch,
     )
-    return producers.set(marker.producer_id, updated)
+    return producers.set(marker.producer_id, updated_producer)
 
 
-def last_seen_before(producers: Producers, start: Offset, end: Offset) -> Producers:
+def producers_before(producers: Producers, start: Offset, end: Offset) -> Producers:
     """Return the producers whose last batch is before `start` once the log is truncated to `end`,
     as far as their remembered batches show."""
-    earlier: dict[int, Producer] = {}
+    earlier_producers: dict[int, Producer] = {}
     for producer_id, producer in producers.items():
         batches = tuple(batch for batch in producer.batches if batch.last_offset < end)
         if batches and batches[-1].last_offset >= start:
             continue
-        if batches == producer.batches and producer.ended_at < start:
-            earlier[producer_id] = producer
+        if batches == producer.batches and producer.last_marker_offset < start:
+            earlier_producers[producer_id] = producer
         elif batches:
-            earlier[producer_id] = Producer(
+            earlier_producers[producer_id] = Producer(
                 epoch=producer.epoch,
                 batches=batches,
-                seen_ms=producer.seen_ms,
-                began_at=producer.began_at if producer.began_at < start else NO_OFFSET,
+                last_append_ms=producer.last_append_ms,
+                txn_first_offset=producer.txn_first_offset
+                if producer.txn_first_offset < start
+                else NO_OFFSET,
             )
-    return NO_PRODUCERS.update(earlier)
+    return NO_PRODUCERS.update(earlier_producers)
 
 
-def adapted_limit(limit: int, count: int) -> int:
+def next_producer_limit(limit: int, count: int) -> int:
     """Return the next per-partition producer limit. If there are too many producers in total, it
     makes the partitions with the most producers drop some.
 
@@ -309,7 +313,7 @@ def adapted_limit(limit: int, count: int) -> int:
     return min(PRODUCERS_MAX, limit * 2) if count < ALL_PRODUCERS_MAX // 2 else limit
 
 
-def expired(
+def without_expired(
     producers: Producers, now_ms: int, expiration_ms: int, limit: int = PRODUCERS_MAX
 ) -> Producers:
     """The table without producers that were idle for too long, or exceed the limit. Takes time in
@@ -317,14 +321,18 @@ def expired(
 
     Producers with an open transaction are kept, since otherwise nobody would know that it is open.
     """
-    idle = [
-        (producer.seen_ms, id_)
-        for id_, producer in producers.items()
-        if producer.began_at == NO_OFFSET
+    candidates = [
+        (producer.last_append_ms, producer_id)
+        for producer_id, producer in producers.items()
+        if producer.txn_first_offset == NO_OFFSET
     ]
-    gone = [id_ for seen_ms, id_ in idle if now_ms - seen_ms >= expiration_ms]
-    surplus = len(producers) - len(gone) - limit
+    expired_ids = [
+        producer_id
+        for last_append_ms, producer_id in candidates
+        if now_ms - last_append_ms >= expiration_ms
+    ]
+    surplus = len(producers) - len(expired_ids) - limit
     if surplus > 0:
-        silent = sorted(idle)
-        gone = [id_ for _, id_ in silent[: len(gone) + surplus]]
-    return producers.update({}, gone) if gone else producers
+        oldest_first = sorted(candidates)
+        expired_ids = [producer_id for _, producer_id in oldest_first[: len(expired_ids) + surplus]]
+    return producers.update({}, expired_ids) if expired_ids else producers

@@ -42,10 +42,10 @@ from broker.replica.producer_state import (
     ProducedBatch,
     Producer,
     Producers,
-    appended,
-    ended,
-    expired,
-    last_seen_before,
+    producers_before,
+    with_batch,
+    with_marker,
+    without_expired,
 )
 from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import NO_EPOCH, Offset, OffsetAndEpoch
@@ -62,7 +62,7 @@ SAVED_TABLES_MAX = 16
 this is enough for 1,500 busy producers. With 100 of them, each saved table takes 0.1 MB."""
 
 REPLAY_READ_BYTES = 1024 * 1024
-NEAR_RECORDS = 1_000
+QUICK_REPLAY_RECORDS_MAX = 1_000
 """The most records that are replayed in one step after a truncation."""
 
 PIECE_BYTES = 64 * 1024
@@ -80,18 +80,18 @@ class ProducerStateManager:
     def __init__(self) -> None:
         self.table: Producers = NO_PRODUCERS
         self.aborted = AbortedTransactions()
-        self.first_skipped: Offset | None = None
+        self.first_skipped_offset: Offset | None = None
         """The first damaged batch that a replay has skipped, and that another replica may have. The
         state lacks whatever that batch said about its producer."""
         self._unstable: deque[Offset] = deque()
         """First offsets of unstable transactions, in ascending order."""
-        self._ended: dict[Offset, Offset] = {}
+        self._marker_offsets: dict[Offset, Offset] = {}
         """For each unstable transaction that has ended: its first offset, and the offset of its
         marker."""
         self._open_since_ms: dict[Offset, int] = {}
         """For each open transaction, by first offset: when this process learned of it."""
         self._saved_tables: list[tuple[Offset, Producers]] = []
-        self._since_saved = 0
+        self._batches_since_save = 0
 
     @property
     def has_state(self) -> bool:
@@ -99,7 +99,7 @@ class ProducerStateManager:
         return bool(self.table or self.aborted)
 
     @property
-    def first_unstable(self) -> Offset | None:
+    def first_unstable_offset(self) -> Offset | None:
         """The first offset of the oldest unstable transaction; None if there is none."""
         return self._unstable[0] if self._unstable else None
 
@@ -111,20 +111,20 @@ class ProducerStateManager:
     def on_high_watermark(self, high_watermark: Offset) -> None:
         """Transactions whose markers are below the high watermark are no longer unstable."""
         unstable = self._unstable
-        ended_at = self._ended
-        while unstable and ended_at.get(unstable[0], high_watermark) < high_watermark:
-            del ended_at[unstable.popleft()]
+        marker_offsets = self._marker_offsets
+        while unstable and marker_offsets.get(unstable[0], high_watermark) < high_watermark:
+            del marker_offsets[unstable.popleft()]
 
     def aborted_between(self, start: Offset, end: Offset) -> list[AbortedTxn]:
         """Aborted transactions with records between these offsets."""
-        return self.aborted.between(start, end)
+        return self.aborted.overlapping(start, end)
 
     def aborted_predicate(self) -> Callable[[BatchHeader], bool]:
         """Return a function that tells whether a batch belongs to an aborted transaction. It
         captures the current state, and may be called from any thread."""
         return aborted_batch_filter(self.aborted.copy())
 
-    def take(self, header: BatchHeader, batch: bytes | memoryview, now_ms: int) -> None:
+    def apply_batch(self, header: BatchHeader, batch: bytes | memoryview, now_ms: int) -> None:
         """Update the state with a batch of the log: a producer's, or a transaction marker."""
         if header.producer_id == NO_PRODUCER_ID:
             return
@@ -139,31 +139,36 @@ class ProducerStateManager:
         if header.producer_id == NO_PRODUCER_ID:
             return
         self._save_table(base_offset)
-        self.table = appended(self.table, incoming(header), base_offset, now_ms)
-        if header.is_transactional and self.table[header.producer_id].began_at == base_offset:
+        self.table = with_batch(self.table, incoming_batch(header), base_offset, now_ms)
+        if (
+            header.is_transactional
+            and self.table[header.producer_id].txn_first_offset == base_offset
+        ):
             self._unstable.append(base_offset)
             self._open_since_ms[base_offset] = now_ms
 
     def on_marker(self, marker: Marker, offset: Offset, now_ms: int) -> None:
         """Update the state with a transaction marker."""
         self._save_table(offset)
-        known = self.table.get(marker.producer_id)
-        began_at = NO_OFFSET if known is None else known.began_at
-        self.table = ended(self.table, marker, offset, now_ms)
-        if began_at == NO_OFFSET:
+        producer = self.table.get(marker.producer_id)
+        first_offset = NO_OFFSET if producer is None else producer.txn_first_offset
+        self.table = with_marker(self.table, marker, offset, now_ms)
+        if first_offset == NO_OFFSET:
             return
-        self._ended[began_at] = offset
-        self._open_since_ms.pop(began_at, None)
+        self._marker_offsets[first_offset] = offset
+        self._open_since_ms.pop(first_offset, None)
         if not marker.is_commit:
-            is_open = (start for start in self._unstable if start not in self._ended)
-            open_from = next(is_open, Offset(offset + 1))
-            self.aborted.append(AbortedTxn(marker.producer_id, began_at, offset, open_from))
+            open_offsets = (start for start in self._unstable if start not in self._marker_offsets)
+            last_stable_offset = next(open_offsets, Offset(offset + 1))
+            self.aborted.append(
+                AbortedTxn(marker.producer_id, first_offset, offset, last_stable_offset)
+            )
 
     def _save_table(self, offset: Offset) -> None:
-        if self._since_saved % SAVE_INTERVAL_BATCHES == 0:
+        if self._batches_since_save % SAVE_INTERVAL_BATCHES == 0:
             self._saved_tables.append((offset, self.table))
             del self._saved_tables[:-SAVED_TABLES_MAX]
-        self._since_saved += 1
+        self._batches_since_save += 1
 
     def truncated(self, offset: Offset, log: Log, now_ms: int) -> "ProducerStateManager":
         """The state that the log will have once it is truncated to `offset`. This one is not
@@ -174,12 +179,12 @@ class ProducerStateManager:
         """
         if not self.has_state:  # Otherwise a log without producers would be read from its start.
             return ProducerStateManager()
-        manager, start = self.before(offset, log)
+        manager, start = self.saved_state_before(offset, log)
         for _ in manager.replay_in_pieces(log, start, now_ms, REPLAY_READ_BYTES, up_to=offset):
             pass
         return manager
 
-    def before(self, offset: Offset, log: Log) -> "tuple[ProducerStateManager, Offset]":
+    def saved_state_before(self, offset: Offset, log: Log) -> "tuple[ProducerStateManager, Offset]":
         """The last state that was saved before `offset`, and the offset from which the log must be
         replayed."""
         manager = ProducerStateManager()
@@ -187,41 +192,47 @@ class ProducerStateManager:
         manager._saved_tables = self._saved_tables.copy()
         manager.aborted = self.aborted.copy()
         start = manager._restore_saved_table(offset, log)
-        if self.first_skipped is not None and self.first_skipped < start:
-            manager.first_skipped = self.first_skipped
+        if self.first_skipped_offset is not None and self.first_skipped_offset < start:
+            manager.first_skipped_offset = self.first_skipped_offset
         return manager, start
 
-    def is_near(self, offset: Offset, log: Log) -> bool:
+    def is_quick_to_replay(self, offset: Offset, log: Log) -> bool:
         """Whether only a few records have to be replayed after a truncation to `offset`."""
         if not self.has_state:
             return True
-        saved = (at for at, _ in reversed(self._saved_tables) if at <= offset)
-        return offset - next(saved, log.log_start_offset) <= NEAR_RECORDS
+        saved_offsets = (
+            saved_offset
+            for saved_offset, _ in reversed(self._saved_tables)
+            if saved_offset <= offset
+        )
+        return offset - next(saved_offsets, log.log_start_offset) <= QUICK_REPLAY_RECORDS_MAX
 
     def _restore_saved_table(self, offset: Offset, log: Log) -> Offset:
         """Go back to the last table that was saved before `offset`. Returns the offset from which
         the log must be replayed."""
         start = log.log_start_offset
         # An earlier table cannot be brought up to date, because the batches after it are deleted.
-        self._saved_tables = [saved for saved in self._saved_tables if start <= saved[0] <= offset]
+        self._saved_tables = [
+            saved_table for saved_table in self._saved_tables if start <= saved_table[0] <= offset
+        ]
         if self._saved_tables:
             start, self.table = self._saved_tables.pop()
         else:
-            self.table = last_seen_before(self.table, start, offset)
-        self._since_saved = 0
+            self.table = producers_before(self.table, start, offset)
+        self._batches_since_save = 0
         self.aborted.remove_from(start)
-        self._find_open()
+        self._rebuild_unstable()
         return start
 
-    def _find_open(self) -> None:
+    def _rebuild_unstable(self) -> None:
         """Derive the unstable transactions from the table."""
         self._open_since_ms = {
-            producer.began_at: producer.seen_ms
+            producer.txn_first_offset: producer.last_append_ms
             for producer in self.table.values()
-            if producer.began_at != NO_OFFSET
+            if producer.txn_first_offset != NO_OFFSET
         }
         self._unstable = deque(sorted(self._open_since_ms))
-        self._ended = {}
+        self._marker_offsets = {}
 
     def replay(self, log: Log, start: Offset, now_ms: int) -> None:
         """Update the state with all batches from `start` to the end of the log.
@@ -243,36 +254,36 @@ class ProducerStateManager:
         """As `replay`, but yields after each piece of the log. Records may be appended meanwhile,
         and the first ones deleted, but the log must not be truncated. With `up_to`, later batches
         are omitted. Damaged batches are skipped."""
-        at = start
-        while at < (log.end_offset if up_to is None else up_to):
-            if at < log.log_start_offset:  # Batches were deleted before they were replayed.
-                at = start = self._reset(log)
+        offset = start
+        while offset < (log.end_offset if up_to is None else up_to):
+            if offset < log.log_start_offset:  # Batches were deleted before they were replayed.
+                offset = start = self._reset(log)
                 continue
-            before = at
+            previous_offset = offset
             try:
-                data = log.read_verified(at, piece_bytes, up_to)
+                data = log.read_verified(offset, piece_bytes, up_to)
             except CorruptLogError as error:
-                if self.first_skipped is None and not isinstance(error, LostRecordsError):
-                    self.first_skipped = at
-                at = log.mark_and_skip_damage(at)
+                if self.first_skipped_offset is None and not isinstance(error, LostRecordsError):
+                    self.first_skipped_offset = offset
+                offset = log.mark_and_skip_damage(offset)
                 yield
                 continue
             for header, batch in iter_batches(data):
                 if header.is_purged and self._is_open_before(start):
-                    at = start = self._reset(log)
-                    before = NO_OFFSET
+                    offset = start = self._reset(log)
+                    previous_offset = NO_OFFSET
                     break
-                self.take(header, batch, now_ms)
+                self.apply_batch(header, batch, now_ms)
                 if header.is_control:
                     # Otherwise the list of unstable transactions could grow to millions.
                     self.on_high_watermark(header.next_offset)
-                at = header.next_offset
-            if at == before:  # The next batch ends after `up_to`.
+                offset = header.next_offset
+            if offset == previous_offset:  # The next batch ends after `up_to`.
                 return
             yield
 
     def _is_open_before(self, offset: Offset) -> bool:
-        return self.first_unstable is not None and self.first_unstable < offset
+        return self.first_unstable_offset is not None and self.first_unstable_offset < offset
 
     def _reset(self, log: Log) -> Offset:
         """Forget everything, because the marker of a transaction that seems open may no longer be
@@ -280,16 +291,16 @@ class ProducerStateManager:
         self.table = NO_PRODUCERS
         self.aborted = AbortedTransactions()
         self._saved_tables = []
-        self._since_saved = 0
-        self._find_open()
+        self._batches_since_save = 0
+        self._rebuild_unstable()
         return log.log_start_offset
 
     def make_older(self, by_ms: int) -> None:
         """Add to every producer's idle time."""
         self.table = self.table.update(
             {
-                id_: replace(producer, seen_ms=producer.seen_ms - by_ms)
-                for id_, producer in self.table.items()
+                producer_id: replace(producer, last_append_ms=producer.last_append_ms - by_ms)
+                for producer_id, producer in self.table.items()
             }
         )
 
@@ -298,12 +309,12 @@ class ProducerStateManager:
     ) -> None:
         """Remove producers that have expired or exceed the limit, and aborted transactions whose
         records were deleted."""
-        self.table = expired(self.table, now_ms, expiration_ms, limit)
+        self.table = without_expired(self.table, now_ms, expiration_ms, limit)
         self.forget_aborted(log_start_offset)
 
-    def forget_aborted(self, before: Offset) -> None:
+    def forget_aborted(self, offset: Offset) -> None:
         """Remove aborted transactions that ended before this offset."""
-        self.aborted.remove_before(before)
+        self.aborted.remove_before(offset)
 
     def snapshot(self, log: EpochChain) -> bytes:
         """The state as bytes, with the end offset and the last epoch of the log."""
@@ -313,7 +324,7 @@ class ProducerStateManager:
         """Return a function that encodes the current state. Encoding takes seconds for a hundred
         thousand producers, and can run in any thread."""
         end = {"end_offset": log.end_offset, "epoch": log.last_epoch}
-        return partial(_encoded, self.table, self.aborted.copy(), end)
+        return partial(_encode_snapshot, self.table, self.aborted.copy(), end)
 
     def restore(self, data: bytes, log: EpochChain, now_ms: int) -> Offset:
         """Load a snapshot. Returns the offset from which the log must be replayed: its start, if
@@ -321,19 +332,25 @@ class ProducerStateManager:
         try:
             fields_end = verify_json(data)
             aborted_start = data.index(_ABORTED_KEY)
-            read: Any = json.loads(data[:aborted_start] + b"}")
-            end_offset = Offset(_number(read["end_offset"]))
-            end = OffsetAndEpoch(epoch=_number(read["epoch"]), offset=end_offset)
-            if read["version"] != SNAPSHOT_VERSION or not _fits(log, end):
+            snapshot: Any = json.loads(data[:aborted_start] + b"}")
+            end_offset = Offset(_decode_int(snapshot["end_offset"]))
+            end = OffsetAndEpoch(epoch=_decode_int(snapshot["epoch"]), offset=end_offset)
+            if snapshot["version"] != SNAPSHOT_VERSION or not _matches_log(log, end):
                 return log.start_offset
             table = {
-                int(id_): Producer(
-                    epoch=_number(fields["epoch"]),
-                    batches=tuple(_produced(one) for one in fields["batches"]),
-                    seen_ms=now_ms,
-                    **dict(zip(_TRANSACTION, map(_number, fields["transaction"]), strict=True)),
+                int(producer_id): Producer(
+                    epoch=_decode_int(fields["epoch"]),
+                    batches=tuple(_decode_batch(batch) for batch in fields["batches"]),
+                    last_append_ms=now_ms,
+                    **dict(
+                        zip(
+                            _TRANSACTION_FIELDS,
+                            map(_decode_int, fields["transaction"]),
+                            strict=True,
+                        )
+                    ),
                 )
-                for id_, fields in read["producers"].items()
+                for producer_id, fields in snapshot["producers"].items()
             }
             aborted = AbortedTransactions.from_json(
                 data, aborted_start + len(_ABORTED_KEY), fields_end
@@ -342,55 +359,64 @@ class ProducerStateManager:
             return log.start_offset
         self.table = NO_PRODUCERS.update(table)
         self.aborted = aborted
-        self._find_open()
+        self._rebuild_unstable()
         self.begin_at(end_offset)
         return end_offset
 
     def begin_at(self, end_offset: Offset) -> None:
         """The current state is that of the log up to this offset."""
         self._saved_tables = [(end_offset, self.table)]
-        self._since_saved = 1
+        self._batches_since_save = 1
 
 
-def _encoded(table: Producers, aborted: AbortedTransactions, end: Mapping[str, int]) -> bytes:
+def _encode_snapshot(
+    table: Producers, aborted: AbortedTransactions, end: Mapping[str, int]
+) -> bytes:
     producers = {
-        str(id_): {
+        str(producer_id): {
             "epoch": producer.epoch,
-            "batches": [[getattr(one, name) for name in _BATCH] for one in producer.batches],
-            "transaction": [getattr(producer, name) for name in _TRANSACTION],
+            "batches": [
+                [getattr(batch, name) for name in _BATCH_FIELDS] for batch in producer.batches
+            ],
+            "transaction": [getattr(producer, name) for name in _TRANSACTION_FIELDS],
         }
-        for id_, producer in sorted(table.items())
+        for producer_id, producer in sorted(table.items())
     }
     fields = {"version": SNAPSHOT_VERSION, **end, "producers": producers}
     head = json.dumps(fields, separators=(",", ":")).encode().removesuffix(b"}")
     return join_with_checksum(chain((head, _ABORTED_KEY), aborted.json_pieces()))
 
 
-def _fits(log: EpochChain, end: OffsetAndEpoch) -> bool:
+def _matches_log(log: EpochChain, end: OffsetAndEpoch) -> bool:
     """Whether a snapshot with this end belongs to the log's history, meaning that its last record
     is in the log or just before the log's start. Without an epoch, this cannot be shown (Raft,
     section 5.3)."""
     return end.epoch != NO_EPOCH and log.holds(end)
 
 
-_BATCH = ("first_sequence", "last_sequence", "base_offset", "last_offset")
-_TRANSACTION = ("began_at", "ended_at", "coordinator_epoch", "timestamp_ms")
+_BATCH_FIELDS = ("first_sequence", "last_sequence", "base_offset", "last_offset")
+_TRANSACTION_FIELDS = (
+    "txn_first_offset",
+    "last_marker_offset",
+    "coordinator_epoch",
+    "timestamp_ms",
+)
 """Names of the fields, in the order that they have in a snapshot."""
 
 
-def _produced(numbers: list[object]) -> ProducedBatch:
-    return ProducedBatch(**dict(zip(_BATCH, map(_number, numbers), strict=True)))
+def _decode_batch(numbers: list[object]) -> ProducedBatch:
+    return ProducedBatch(**dict(zip(_BATCH_FIELDS, map(_decode_int, numbers), strict=True)))
 
 
 # Any: offsets, epochs and sequences are numbers alike there.
-def _number(value: object) -> Any:
+def _decode_int(value: object) -> Any:
     """Accept any 64-bit number, because clients choose some of them, such as the timestamps."""
     if isinstance(value, bool) or not isinstance(value, int) or not -(2**63) <= value < 2**63:
         raise ValueError(f"{value!r} is not a number")
     return value
 
 
-def incoming(header: BatchHeader) -> IncomingBatch:
+def incoming_batch(header: BatchHeader) -> IncomingBatch:
     return IncomingBatch(
         producer_id=header.producer_id,
         epoch=header.producer_epoch,

@@ -12,7 +12,7 @@ RackOf = Callable[[NodeId], str | None]
 """The rack of a broker; None if it has none, or if the consumer cannot reach it."""
 
 
-def preferred(
+def preferred_read_replica(
     state: LeaderState,
     offset: Offset,
     rack: str,
@@ -29,7 +29,7 @@ def preferred(
     """
     if rack_of(state.epoch_state.me) == rack:
         return NO_NODE
-    near = [
+    candidates = [
         follower
         for follower in state.followers
         if follower.end_offset >= offset
@@ -37,8 +37,8 @@ def preferred(
         and rack_of(follower.broker_id) == rack
         and start_of(follower.broker_id) <= offset
     ]
-    return max(near, key=_progress).broker_id if near else NO_NODE
+    return max(candidates, key=_progress).broker_id if candidates else NO_NODE
 
 
 def _progress(follower: Follower) -> tuple[Offset, int, NodeId]:
-    return follower.end_offset, follower.caught_up_ms, follower.broker_id
+    return follower.end_offset, follower.last_caught_up_ms, follower.broker_id

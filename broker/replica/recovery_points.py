@@ -47,24 +47,24 @@ async def _checkpoint_each(
     flushed keeps its point."""
     for partition in queue:
         await time_slices.wait()
-        is_changed = partition.usable and partition.log.saved_version != partition.log.version
+        is_changed = partition.is_usable and partition.log.saved_version != partition.log.version
         if is_changed and not partition.log.are_derived_files_recent:
             await partition.prefetcher.prefetch(
                 partition.log.active_segment.indexes.trial_read_for_save
             )
-        point = log_directory.checkpoint_files.recovery_point(partition.name)
+        recovery_point = log_directory.checkpoint_files.recovery_point(partition.name)
         token = partition.log.validity_token
-        if log_directory.is_noted(partition.name, partition.log):
-            point = partition.log.end_offset
-        elif partition.usable:
+        if log_directory.is_recorded_as_flushed(partition.name, partition.log):
+            recovery_point = partition.log.end_offset
+        elif partition.is_usable:
             try:
-                point = await _checkpoint(partition, log_directory)
+                recovery_point = await _checkpoint(partition, log_directory)
             except (OSError, StorageError) as error:
                 failure = classify(error, Operation.CHECKPOINT, "checkpoint", partition.name)
                 partition.on_flush_failed(failure)
         # Meanwhile, the name may have passed to a later topic, or the offsets to different records.
         if token.is_current:
-            log_directory.checkpoint_files.note_recovery_point(partition.name, point)
+            log_directory.checkpoint_files.note_recovery_point(partition.name, recovery_point)
 
 
 async def _checkpoint(partition: Partition, log_directory: LogDirectory) -> Offset:
@@ -76,20 +76,22 @@ async def _checkpoint(partition: Partition, log_directory: LogDirectory) -> Offs
     log = partition.log
     producers = partition.producers
     version = log.version
-    durable = log.end_offset
-    is_empty = durable == log.log_start_offset and not producers.has_state
+    durable_offset = log.end_offset
+    is_empty = durable_offset == log.log_start_offset and not producers.has_state
     is_flushed = (is_empty and not log.is_start_offset_unsaved) or log.saved_version == version
     if not is_flushed and log.are_derived_files_recent:
-        durable = min(durable, await asyncio.to_thread(log.checkpoint))
+        durable_offset = min(durable_offset, await asyncio.to_thread(log.checkpoint))
     elif not is_flushed:
         coarse_end = log.coarse_end
         log.write_indexes()
         # Stop at the indexes that were written, because recovery trusts their entries up to this
         # point.
-        durable = min(durable, await asyncio.to_thread(producers_saver(log, producers)))
+        durable_offset = min(
+            durable_offset, await asyncio.to_thread(producers_saver(log, producers))
+        )
         log.coarse_end_at_save = coarse_end
-    if partition.usable and log.version == version:
-        log_directory.note_flushed(
+    if partition.is_usable and log.version == version:
+        log_directory.record_flushed(
             partition.name, OpenedPartition(partition.topic_id, log, producers)
         )
-    return durable
+    return durable_offset

@@ -11,7 +11,7 @@ happens:
 - The partition appends or replicates a batch from the producer.
 - The producer's epoch changes.
 - The producer evidently gives up on the rejected batch, by retrying only later batches for
-  `GIVEN_UP_MS`. Clients always retry in order.
+  `GIVE_UP_AFTER_MS`. Clients always retry in order.
 
 The broker remembers at most `REFUSALS_MAX` rejections. This state is broker-wide, because a batch
 can be rejected before its partition has a local replica. It need not survive a restart, because
@@ -26,14 +26,14 @@ from klamm.common.errors import ErrorCode
 from klamm.common.ids import TopicId, TopicPartition
 from klamm.metadata.topic_names import NAME_CHARACTERS_MAX
 
-GIVEN_UP_MS = 5_000
+GIVE_UP_AFTER_MS = 5_000
 """Several times the longest retry backoff that common clients use by default."""
 
 REFUSALS_MAX = 50_000
 """The limit per broker. Beyond it, the longest-idle partition's rejections are forgotten. Each
 takes less than a kilobyte."""
 
-RETRIABLE = frozenset(
+RETRIABLE_ERRORS = frozenset(
     {
         ErrorCode.BROKER_NOT_AVAILABLE,
         ErrorCode.CONCURRENT_TRANSACTIONS,
@@ -86,10 +86,10 @@ def must_wait(refusal: Refusal, batch: IncomingBatch, now_ms: int) -> bool:
     successor = refusal.successor
     if successor is None or successor.sequence != batch.first_sequence:
         return True
-    return now_ms - successor.since_ms < GIVEN_UP_MS
+    return now_ms - successor.since_ms < GIVE_UP_AFTER_MS
 
 
-def refused(refusal: Refusal | None, batch: IncomingBatch, now_ms: int) -> Refusal:
+def next_refusal(refusal: Refusal | None, batch: IncomingBatch, now_ms: int) -> Refusal:
     """Return which batch is awaited after this one was rejected, for whatever reason."""
     if refusal is not None and batch.epoch < refusal.epoch:
         return refusal
@@ -99,7 +99,7 @@ def refused(refusal: Refusal | None, batch: IncomingBatch, now_ms: int) -> Refus
     if (
         successor is None
         or _follows(successor.sequence, batch.first_sequence)
-        or now_ms - successor.since_ms >= GIVEN_UP_MS  # It may have been given up, too.
+        or now_ms - successor.since_ms >= GIVE_UP_AFTER_MS  # It may have been given up, too.
     ):
         return replace(refusal, successor=Successor(batch.first_sequence, now_ms))
     return refusal
@@ -132,36 +132,40 @@ class RefusedBatches:
         """Record that a batch was rejected with `code`, and that the partition does not know its
         producer."""
         topic, _ = partition
-        if code not in RETRIABLE or (isinstance(topic, str) and len(topic) > NAME_CHARACTERS_MAX):
+        if code not in RETRIABLE_ERRORS or (
+            isinstance(topic, str) and len(topic) > NAME_CHARACTERS_MAX
+        ):
             return
-        refusals = self._take(partition)
-        refusals[batch.producer_id] = refused(refusals.get(batch.producer_id), batch, now_ms)
+        refusals = self._pop(partition)
+        refusals[batch.producer_id] = next_refusal(refusals.get(batch.producer_id), batch, now_ms)
         self._put(partition, refusals)
         if self._count > REFUSALS_MAX:
             self._forget_one()
 
-    def awaited(
+    def expected_sequence(
         self, name: TopicPartition, topic_id: TopicId, batch: IncomingBatch, now_ms: int
     ) -> int | None:
         """Return the sequence number that has to be appended before this batch from an unknown
         producer, or None if there is none."""
-        refusal = self._of_partition(name, topic_id).get(batch.producer_id)
+        refusal = self._refusals_for(name, topic_id).get(batch.producer_id)
         if refusal is None or not must_wait(refusal, batch, now_ms):
             return None
         return refusal.sequence
 
-    def on_appended(self, name: TopicPartition, topic_id: TopicId, ids: Iterable[int]) -> None:
+    def on_appended(
+        self, name: TopicPartition, topic_id: TopicId, producer_ids: Iterable[int]
+    ) -> None:
         """Note that the partition has appended or replicated batches with these producer ids. The
         ids are read only if the partition has rejections."""
-        if self._refusals and self._of_partition(name, topic_id):
-            refusals = self._take(name)
-            for producer_id in ids:
+        if self._refusals and self._refusals_for(name, topic_id):
+            refusals = self._pop(name)
+            for producer_id in producer_ids:
                 refusals.pop(producer_id, None)
             self._put(name, refusals)
 
-    def _of_partition(self, name: TopicPartition, topic_id: TopicId) -> dict[int, Refusal]:
-        if by_topic_id := self._take((topic_id, name.partition)):
-            self._put(name, self._take(name) | by_topic_id)
+    def _refusals_for(self, name: TopicPartition, topic_id: TopicId) -> dict[int, Refusal]:
+        if by_topic_id := self._pop((topic_id, name.partition)):
+            self._put(name, self._pop(name) | by_topic_id)
         return self._refusals.get(name, {})
 
     def _forget_one(self) -> None:
@@ -171,7 +175,7 @@ class RefusedBatches:
         if not refusals:
             del self._refusals[partition]
 
-    def _take(self, partition: PartitionRef) -> dict[int, Refusal]:
+    def _pop(self, partition: PartitionRef) -> dict[int, Refusal]:
         refusals = self._refusals.pop(partition, {})
         self._count -= len(refusals)
         return refusals

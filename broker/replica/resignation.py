@@ -34,16 +34,16 @@ async def resign_if_unreachable(
         for partition in partitions
         if partition.leader is not None and len(partition.leader.epoch_state.isr) > SUCCESSORS_MIN
     ]
-    resigned = 0
+    resigned_count = 0
     time_slices = TimeSlices()
     for partition in candidates:
         await time_slices.wait()
         if silence.duration_ms() < limit_ms:
             break
-        resigned += partition.resign()
-    if resigned:
+        resigned_count += partition.resign()
+    if resigned_count:
         _log.warning(
             "resigning as leader because no follower reaches this broker; "
             "check advertised.listeners and the network",
-            partitions=resigned,
+            partitions=resigned_count,
         )

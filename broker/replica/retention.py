@@ -33,7 +33,7 @@ class SegmentSummary(NamedTuple):
     NO_TIMESTAMP if that is unknown too, or if compaction has left no records."""
 
 
-def summary(reader: SegmentReader, now_ms: int) -> SegmentSummary:
+def summarize_segment(reader: SegmentReader, now_ms: int) -> SegmentSummary:
     """Summarize one segment. `now_ms` is the current time since the Unix epoch.
 
     Raises:
@@ -101,13 +101,15 @@ def expired_before(
     excess_bytes = size_bytes - retention_bytes
     start = None
     for segment in segments:
-        has_time = segment.max_timestamp_ms >= 0
-        too_old = has_time and 0 <= retention_ms < now_ms - segment.max_timestamp_ms
-        too_much = retention_bytes >= 0 and excess_bytes >= segment.size_bytes
-        if segment.end_offset > high_watermark or not (too_old or too_much or not has_time):
+        has_timestamp = segment.max_timestamp_ms >= 0
+        is_too_old = has_timestamp and 0 <= retention_ms < now_ms - segment.max_timestamp_ms
+        exceeds_size = retention_bytes >= 0 and excess_bytes >= segment.size_bytes
+        if segment.end_offset > high_watermark or not (
+            is_too_old or exceeds_size or not has_timestamp
+        ):
             break
         excess_bytes -= segment.size_bytes
-        if too_old or too_much:  # Segments without timestamps are deleted with a later one.
+        if is_too_old or exceeds_size:  # Segments without timestamps are deleted with a later one.
             start = segment.end_offset
     return start
 
@@ -125,8 +127,8 @@ class Retention:
         self.is_confirming = False
         """Whether the last `expire` kept a segment only because its age is not confirmed yet. The
         next call continues from there."""
-        self._of_followers: dict[NodeId, Offset] = {}
-        self.follower_moved = asyncio.Event()
+        self._follower_start_offsets: dict[NodeId, Offset] = {}
+        self.follower_start_changed = asyncio.Event()
         """Set, and replaced by a new event, whenever a follower reports another log start
         offset."""
 
@@ -137,7 +139,7 @@ class Retention:
         return min(max(self._start, self._log.log_start_offset), self._log.end_offset)
 
     @property
-    def is_raised(self) -> bool:
+    def has_deleted_records_on_disk(self) -> bool:
         """Whether earlier records may still be on the disk."""
         return self._is_removing or self._start > self._log.log_start_offset
 
@@ -148,15 +150,17 @@ class Retention:
 
     def set_replicas(self, replicas: Iterable[NodeId]) -> None:
         """Track the log start offsets of these brokers, and forget those of all others."""
-        self._of_followers = {broker_id: self.start_of(broker_id) for broker_id in replicas}
+        self._follower_start_offsets = {
+            broker_id: self.start_of(broker_id) for broker_id in replicas
+        }
 
     def on_follower_start(self, broker_id: NodeId, start: Offset) -> None:
         """Record a follower's log start offset, which it reports with each fetch. A fetch can name
         any broker id, so those that are not replicas are ignored."""
-        if self._of_followers.get(broker_id, start) != start:
-            self._of_followers[broker_id] = start
-            self.follower_moved.set()
-            self.follower_moved = asyncio.Event()
+        if self._follower_start_offsets.get(broker_id, start) != start:
+            self._follower_start_offsets[broker_id] = start
+            self.follower_start_changed.set()
+            self.follower_start_changed = asyncio.Event()
 
     def low_watermark(self, followers: Iterable[NodeId]) -> Offset:
         """The smallest log start offset of this replica and the given followers: earlier records
@@ -165,7 +169,7 @@ class Retention:
 
     def start_of(self, follower: NodeId) -> Offset:
         """The log start offset that a follower has reported; 0 if none has."""
-        return self._of_followers.get(follower, Offset(0))
+        return self._follower_start_offsets.get(follower, Offset(0))
 
     def begin_at(self, start: Offset) -> None:
         """Note that the log was emptied, and now starts at this offset."""
@@ -198,9 +202,9 @@ class Retention:
                     self._log.roll()
                 except NoSpaceError:
                     pass  # The last segment is deleted once there is disk space for a new one.
-            expired = self._log.detach_before(self.start)
-        self._is_removing |= bool(expired)
-        return expired
+            expired_segments = self._log.detach_before(self.start)
+        self._is_removing |= bool(expired_segments)
+        return expired_segments
 
     def expired_before(
         self, config: TopicConfig, high_watermark: Offset, now_ms: int, *, by_time: bool
@@ -222,11 +226,11 @@ class Retention:
         """Yield the summaries of all segments, oldest first. A segment that appears to have expired
         counts as new until its batches confirm its age."""
         for reader in self._log.readers():
-            found = summary(reader, now_ms)
-            if 0 <= retention_ms < now_ms - found.max_timestamp_ms:
+            summary = summarize_segment(reader, now_ms)
+            if 0 <= retention_ms < now_ms - summary.max_timestamp_ms:
                 if _confirm_timestamp(reader.segment):
-                    found = summary(reader, now_ms)
+                    summary = summarize_segment(reader, now_ms)
                 else:
                     self.is_confirming = True
-                    found = found._replace(max_timestamp_ms=now_ms)
-            yield found
+                    summary = summary._replace(max_timestamp_ms=now_ms)
+            yield summary

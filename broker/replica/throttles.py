@@ -40,8 +40,10 @@ class _OwnPartitions:
         self.text = text
         replicas = ThrottledReplicas.parse(text)
         self._is_all = replicas.is_all
-        own = (index for index, broker in replicas.pairs if broker == me and index <= INT_MAX)
-        self._indexes = array("i", sorted(own))
+        own_indexes = (
+            index for index, broker in replicas.pairs if broker == me and index <= INT_MAX
+        )
+        self._indexes = array("i", sorted(own_indexes))
         """Sorted. A set would take ten times as much memory as the text."""
 
     def __contains__(self, index: int) -> bool:
@@ -54,7 +56,7 @@ class Throttle:
 
     def __init__(self, side: Side, me: NodeId, clock: Clock) -> None:
         self.quota = ReplicationQuota()
-        self.changes = 0
+        self.change_count = 0
         """Counts the changes of configs that may have throttled or released a partition."""
         self.image = images.EMPTY
         """The latest image, which the manager sets."""
@@ -65,19 +67,23 @@ class Throttle:
         """The parsed lists, by topic."""
         self._unparsed: dict[str, None] = {}
         """The topics whose long lists are waiting to be parsed."""
-        self._bytes = metrics.BROKER_THROTTLED_BYTES.labels(side.value)
+        self._bytes_metric = metrics.BROKER_THROTTLED_BYTES.labels(side.value)
 
     def on_configs_changed(self) -> None:
         """Read the rate and the lists from `image` again."""
-        brokers = (self.image.config(ResourceType.BROKER, name) for name in (str(self._me), ""))
-        rate = throttles.rate_of(self._side, *brokers)
+        broker_configs = (
+            self.image.config(ResourceType.BROKER, name) for name in (str(self._me), "")
+        )
+        rate = throttles.rate_of(self._side, *broker_configs)
         if rate is not None or self.quota.rate is not None:
-            self.changes += 1
+            self.change_count += 1
         self.quota.set_rate(rate, self._clock.monotonic_ms())
         self._parsed = {
-            topic: parsed
-            for topic, parsed in self._parsed.items()
-            if rate is not None and parsed.text and parsed.text == self._list_of(topic)
+            topic: own_partitions
+            for topic, own_partitions in self._parsed.items()
+            if rate is not None
+            and own_partitions.text
+            and own_partitions.text == self._throttled_replicas_text(topic)
         }
 
     def applies_to(self, name: TopicPartition) -> bool:
@@ -88,32 +94,32 @@ class Throttle:
         """
         if self.quota.rate is None:
             return False
-        parsed = self._parsed.get(name.topic)
-        if parsed is None:
-            text = self._list_of(name.topic)
+        own_partitions = self._parsed.get(name.topic)
+        if own_partitions is None:
+            text = self._throttled_replicas_text(name.topic)
             if len(text) > SHORT_LIST_CHARACTERS_MAX:
                 if not self._unparsed:
                     asyncio.get_running_loop().call_soon(self._parse_next)
                 self._unparsed[name.topic] = None
                 return True
-            parsed = self._parsed[name.topic] = _OwnPartitions(text, self._me)
-        return name.partition in parsed
+            own_partitions = self._parsed[name.topic] = _OwnPartitions(text, self._me)
+        return name.partition in own_partitions
 
-    def _list_of(self, topic: str) -> str:
+    def _throttled_replicas_text(self, topic: str) -> str:
         return self.image.config(ResourceType.TOPIC, topic).get(self._side.replicas_key, "")
 
     def _parse_next(self) -> None:
         topic = next(iter(self._unparsed))
         del self._unparsed[topic]
-        self._parsed[topic] = _OwnPartitions(self._list_of(topic), self._me)
+        self._parsed[topic] = _OwnPartitions(self._throttled_replicas_text(topic), self._me)
         if self._unparsed:
             asyncio.get_running_loop().call_soon(self._parse_next)
         else:
-            self.changes += 1
+            self.change_count += 1
 
-    def count(self, size_bytes: int) -> None:
+    def record_bytes(self, size_bytes: int) -> None:
         """Add throttled bytes to the metric."""
-        self._bytes.inc(size_bytes)
+        self._bytes_metric.inc(size_bytes)
 
 
 class FollowerThrottle(Throttle):
@@ -151,27 +157,27 @@ class LeaderThrottle(Throttle):
         if not (params.is_throttled or self.applies_to(partition.name)):
             return partition.read(params, at_least_one_batch)
         # Apply its fetch offset first, which may show that it has caught up.
-        empty = partition.read(replace(params, max_bytes=0), at_least_one_batch=False)
-        if empty.reached_end or empty.diverging is not None:
-            return empty
+        empty_result = partition.read(replace(params, max_bytes=0), at_least_one_batch=False)
+        if empty_result.reached_end or empty_result.diverging is not None:
+            return empty_result
         params = replace(params, acknowledges=False)
         if partition.waits_for(params.replica_id):
-            fetched = partition.read(params, at_least_one_batch)
-            return replace(fetched, is_urgent=fetched.is_urgent or empty.is_urgent)
+            result = partition.read(params, at_least_one_batch)
+            return replace(result, is_urgent=result.is_urgent or empty_result.is_urgent)
         if params.is_throttled:
-            return replace(empty, reached_end=True)
+            return replace(empty_result, reached_end=True)
         now_ms = self._clock.monotonic_ms()
         if self.quota.wait_ms(now_ms) > 0:
             self._waiting[partition, params.replica_id] = None
             self._start_timer()
-            return replace(empty, reached_end=True)
+            return replace(empty_result, reached_end=True)
         self._waiting.pop((partition, params.replica_id), None)
         params.max_bytes = self.quota.portion_bytes(params.max_bytes, now_ms)
-        fetched = partition.read(params, at_least_one_batch)
-        self.quota.spend(len(fetched.records), now_ms)
-        self.count(len(fetched.records))
+        result = partition.read(params, at_least_one_batch)
+        self.quota.spend(len(result.records), now_ms)
+        self.record_bytes(len(result.records))
         # They are paid for, so they must not be discarded for being fewer than `min.bytes`.
-        return replace(fetched, is_urgent=len(fetched.records) > 0 or empty.is_urgent)
+        return replace(result, is_urgent=len(result.records) > 0 or empty_result.is_urgent)
 
     def _start_timer(self) -> None:
         if self._timer is None and self._waiting:
@@ -188,7 +194,7 @@ class LeaderThrottle(Throttle):
     def _wake_next(self) -> None:
         partition, replica_id = next(iter(self._waiting))
         del self._waiting[partition, replica_id]
-        partition.readable.on_released()
+        partition.readable_bytes.on_released()
         for watcher in tuple(partition.watchers):
             if watcher.replica_id == replica_id:
                 watcher.wake(partition)

@@ -9,35 +9,35 @@ from klamm.config.topic import TopicConfig
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import ResourceType
 
-SHARED_MAX = 1_000
+CACHED_CONFIGS_MAX = 1_000
 """How many configs are cached, for topics that are created or changed later."""
 
 
 class TopicConfigs:
     """Topics with the same settings share one TopicConfig."""
 
-    def __init__(self, me: NodeId, own: TopicConfig) -> None:
-        """`own` holds the defaults from the broker's properties. Dynamic cluster defaults take
-        precedence."""
+    def __init__(self, me: NodeId, static_defaults: TopicConfig) -> None:
+        """`static_defaults` holds the defaults from the broker's properties. Dynamic cluster
+        defaults take precedence."""
         self._resources = (ResourceType.BROKER, ""), (ResourceType.BROKER, str(me))
-        self._own = self._defaults = own
+        self._static_defaults = self._defaults = static_defaults
         self._effective: dict[Map[str, str], TopicConfig] = {}
         """Keyed by the topic's overrides."""
 
-    def are_defaults_among(self, changed: Collection[tuple[ResourceType, str]]) -> bool:
+    def affects_defaults(self, changed: Collection[tuple[ResourceType, str]]) -> bool:
         """Whether these config changes affect all topics."""
         return any(resource in changed for resource in self._resources)
 
-    def take_defaults(self, image: MetadataImage) -> None:
+    def update_defaults(self, image: MetadataImage) -> None:
         dynamic = (image.config(*resource) for resource in self._resources)
-        self._defaults = dynamic_keys.with_overrides(self._own, *dynamic)
+        self._defaults = dynamic_keys.with_overrides(self._static_defaults, *dynamic)
         self._effective.clear()
 
     def get(self, topic: str, image: MetadataImage) -> TopicConfig:
         settings = image.config(ResourceType.TOPIC, topic)
         config = self._effective.get(settings)
         if config is None:
-            if len(self._effective) >= SHARED_MAX:
+            if len(self._effective) >= CACHED_CONFIGS_MAX:
                 self._effective.clear()
             config = self._effective[settings] = TopicConfig.effective(settings, self._defaults)
         return config

@@ -103,7 +103,7 @@ class SharePartitions:
         partition = self._replicas.partition(topic.name, index)
         if partition is None or partition.topic_id != topic_id:
             raise self._replicas.missing_partition_error(TopicPartition(topic.name, index))
-        partition.leading()
+        partition.require_leader()
         created = self._partitions[group_id, key] = SharePartition(
             group_id, partition, self._services
         )

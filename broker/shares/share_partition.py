@@ -290,7 +290,7 @@ class SharePartition:
             # An unclean election has lost records that were already finished.
             deliveries = self._deliveries = Deliveries(self.partition.log.end_offset)
             self._on_change()
-        self.partition.leading()  # Raises unless this replica is the leader.
+        self.partition.require_leader()  # Raises unless this replica is the leader.
         selection = Selection(deliveries.available(self.limits.locks_max), budget)
         try:
             fill(self.partition, selection, is_committed_only=is_committed_only)

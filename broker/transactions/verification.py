@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 from broker.coordination.led_partitions import coordinator_of
 from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
-from broker.replica.producer_state import ProducerEpoch, in_transaction, last_end
+from broker.replica.producer_state import ProducerEpoch, in_transaction, last_marker_offset
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC, TransactionCoordinator
 from broker.transactions.state import by_topic
 from klamm.common.errors import ApiError, ErrorCode
@@ -34,7 +34,7 @@ REPLACED_CHECK_S = 0.25
 Outcomes = dict[TopicPartition, ErrorCode]
 
 Verified = Mapping[TopicPartition, Offset | ApiError]
-"""For each partition either the error for the producer, or the argument `verified_at` of
+"""For each partition either the error for the producer, or the argument `verification_guard` of
 `Partition.append_as_leader`."""
 
 _PRODUCER_ERRORS = {
@@ -132,7 +132,7 @@ class Verification:
         for name in partitions:
             found = self._replicas.partition(name.topic, name.partition)
             if found is not None:
-                ends[name] = last_end(found.producers.table, producer.producer_id)
+                ends[name] = last_marker_offset(found.producers.table, producer.producer_id)
         return ends
 
     async def _call_coordinator(

@@ -204,7 +204,7 @@ def _grow_producers(random: Random) -> bytes:
         base_offset=Offset(2),
         last_offset=Offset(2),
     )
-    producer = Producer(epoch=0, batches=(batch,) * random.randrange(3), seen_ms=0)
+    producer = Producer(epoch=0, batches=(batch,) * random.randrange(3), last_append_ms=0)
     memory.table = memory.table.set(random.randrange(99), producer)
     return memory.snapshot(LOG)
 

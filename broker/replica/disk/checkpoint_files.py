@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from broker.replica.disk.marks import DirectoryMarks, Marks, remove_files
 from broker.replica.disk.offset_file import OffsetFile, Offsets
-from broker.replica.loss_verdict import Saved
+from broker.replica.loss_verdict import SavedLogState
 from klamm.common.ids import LOG_START, Offset, OffsetAndEpoch, TopicPartition
 from klamm.storage import checkpoint
 from klamm.storage.cleaner import Expiry
@@ -48,13 +48,17 @@ class CheckpointFiles:
     """The checkpoint files of one log directory. All methods are synchronous."""
 
     def __init__(
-        self, files: Files, directory: Path, marks: Marks, writing: AbstractContextManager[object]
+        self,
+        files: Files,
+        directory: Path,
+        marks: Marks,
+        write_lock: AbstractContextManager[object],
     ) -> None:
-        """`writing` is the lock that is held while files of the log directory are written."""
+        """`write_lock` is the lock that is held while files of the log directory are written."""
         self._files = files
         self._directory = directory
         self._marks = marks
-        self._writing = writing
+        self._write_lock = write_lock
         self._next_number = 1
         self._written_number = 0
         self._high_watermarks = OffsetFile(files, directory / HIGH_WATERMARKS)
@@ -73,7 +77,7 @@ class CheckpointFiles:
             except checkpoint.CorruptCheckpointError as error:
                 report_damaged_checkpoint(error=error)
 
-    def read_high_watermarks(self) -> dict[TopicPartition, Saved] | None:
+    def read_high_watermarks(self) -> dict[TopicPartition, SavedLogState] | None:
         """What the last checkpoint says about each log; None if there is no checkpoint. A damaged
         file counts as empty, because followers learn the high watermarks from their leaders.
 
@@ -95,7 +99,10 @@ class CheckpointFiles:
         return self._log_starts.offsets.copy()
 
     def begin(
-        self, high_watermarks: Offsets, log_starts: Offsets, unused: Mapping[TopicPartition, Saved]
+        self,
+        high_watermarks: Offsets,
+        log_starts: Offsets,
+        unused: Mapping[TopicPartition, SavedLogState],
     ) -> Checkpoint:
         """Begin a checkpoint. The caller then calls `write` in a thread, and `end` after that.
 
@@ -105,33 +112,33 @@ class CheckpointFiles:
             log_starts: The log start offsets of all logs.
             unused: What was saved about the other logs, and has to be saved again.
         """
-        marks = self._marks.among(high_watermarks)
-        kept = {name: encode_saved(saved) for name, saved in unused.items()}
+        marks = self._marks.for_partitions(high_watermarks)
+        unused_offsets = {name: encode_saved(saved) for name, saved in unused.items()}
         self._next_number += 1
         # Update them right away, because a truncation may lower one before they are written.
-        self._high_watermarks.offsets = kept | high_watermarks
+        self._high_watermarks.offsets = unused_offsets | high_watermarks
         self._log_starts.offsets = log_starts
         return Checkpoint(self._next_number - 1, marks)
 
-    def write(self, begun: Checkpoint) -> None:
+    def write(self, pending_checkpoint: Checkpoint) -> None:
         """Write the files whose offsets have changed, and then remove the marks. The directories of
         new partitions must already be synced.
 
         Raises:
             OSError.
         """
-        with self._writing:
-            if begun.number < self._written_number:
+        with self._write_lock:
+            if pending_checkpoint.number < self._written_number:
                 return  # The shutdown has overtaken this thread.
-            self._written_number = begun.number
+            self._written_number = pending_checkpoint.number
             self._high_watermarks.write()
             self._log_starts.write()
             self._recovery_points.write()
-            remove_files(begun.marks.values())
+            remove_files(pending_checkpoint.marks.values())
 
-    def end(self, written: Checkpoint) -> None:
+    def end(self, written_checkpoint: Checkpoint) -> None:
         """Note that a checkpoint is on the disk."""
-        self._marks.on_removed(written.marks)
+        self._marks.on_removed(written_checkpoint.marks)
 
     def lower_high_watermark(self, name: TopicPartition, limit: Offset) -> None:
         """Make sure that no later startup mistakes a truncation to `limit` for lost records.
@@ -191,16 +198,16 @@ class CheckpointFiles:
         self._log_starts.lower(name, limit)
 
 
-def decode_saved(offset: Offset) -> Saved:
+def decode_saved(offset: Offset) -> SavedLogState:
     """Decode an entry of the high watermark file."""
-    return Saved(
+    return SavedLogState(
         Offset(offset % _PERHAPS_LOST_BIT),
         is_marked_lost=bool(offset & _LOST_BIT),
         is_marked_perhaps_lost=bool(offset & _PERHAPS_LOST_BIT),
     )
 
 
-def encode_saved(saved: Saved) -> Offset:
+def encode_saved(saved: SavedLogState) -> Offset:
     """Encode a log's entry for the high watermark file."""
     bits = _LOST_BIT * saved.is_marked_lost | _PERHAPS_LOST_BIT * saved.is_marked_perhaps_lost
     return Offset(saved.high_watermark | bits)

@@ -23,7 +23,7 @@ from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
 from broker.replica.disk.marks import Mark
 from broker.replica.disk.offset_file import Offsets
 from broker.replica.isr import LossReports
-from broker.replica.loss_verdict import Evidence, Saved
+from broker.replica.loss_verdict import Evidence, SavedLogState
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, NodeId, Offset, TopicPartition
 from klamm.telemetry.logs import RepeatedFailures, logger
@@ -34,7 +34,9 @@ _log = logger(__name__)
 def offsets_of(partitions: Iterable[Partition]) -> tuple[Offsets, Offsets]:
     """The high watermarks of these partitions, and the log start offsets of those partitions whose
     segments still hold earlier records."""
-    starts = (partition for partition in partitions if partition.retention.is_raised)
+    starts = (
+        partition for partition in partitions if partition.retention.has_deleted_records_on_disk
+    )
     return {partition.name: partition.high_watermark for partition in partitions}, {
         partition.name: partition.log_start_offset for partition in starts
     }
@@ -67,7 +69,7 @@ class Checkpoints:
         self._checked_epoch = -1
         """The broker epoch in which the logs were checked last."""
         self._broker_epoch_written = -1
-        self._is_ready_due = False
+        self._must_notify = False
         """Whether `on_losses_reported` has yet to be called for that check."""
         self._on_losses_reported = on_losses_reported
         self._is_disk_new = False
@@ -75,9 +77,9 @@ class Checkpoints:
         log directory, or that its contents are gone. This is reset after the first check."""
         self._may_lack_writes = False
         """`LastUse.may_lack_writes`, until the first check is over."""
-        self._saved: dict[TopicPartition, Saved] = {}
+        self._saved: dict[TopicPartition, SavedLogState] = {}
         """The saved state, as found at startup, of each log that no replica uses yet."""
-        self._starts: Offsets = {}
+        self._log_start_offsets: Offsets = {}
         """Log start offsets that are larger than the first offset on the disk, because of
         DeleteRecords."""
         self._failures = RepeatedFailures(_log, "checkpoint failed, will retry")
@@ -86,10 +88,10 @@ class Checkpoints:
         self._registered = asyncio.Event()
         self.losses_reported = asyncio.Event()
         """Set when the controllers know of all losses that were found after the registration."""
-        self.has_begun = asyncio.Event()
+        self.first_write_attempted = asyncio.Event()
         """Set after this process's first attempt to write the high watermarks. From then on, a
         truncation lowers the saved one."""
-        self._writing = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         self._saves_requested = self._saves_completed = 0
         """How many times `save` has been called, and how many of those calls have completed."""
 
@@ -98,19 +100,21 @@ class Checkpoints:
         saved = self._files.read_high_watermarks()
         self._is_disk_new = saved is None
         self._saved = saved or {}
-        self._starts = self._files.log_starts()
+        self._log_start_offsets = self._files.log_starts()
         self._may_lack_writes = self._log_directory.last_use.may_lack_writes
-        for name, stored in logs.items():
-            self.on_opened(name, stored)
+        for name, opened in logs.items():
+            self.on_opened(name, opened)
 
-    def on_opened(self, name: TopicPartition, stored: OpenedPartition) -> None:
+    def on_opened(self, name: TopicPartition, opened: OpenedPartition) -> None:
         """Record the marks of a log that has just been opened."""
-        if Mark.RECREATED in stored.marks:
+        if Mark.RECREATED in opened.marks:
             self.forget(name)
-        if Mark.LOST in stored.marks:
-            self._saved[name] = self._saved.get(name, Saved())._replace(is_marked_lost=True)
-        if Mark.PERHAPS_LOST in stored.marks:
-            self._saved[name] = self._saved.get(name, Saved())._replace(is_marked_perhaps_lost=True)
+        if Mark.LOST in opened.marks:
+            self._saved[name] = self._saved.get(name, SavedLogState())._replace(is_marked_lost=True)
+        if Mark.PERHAPS_LOST in opened.marks:
+            self._saved[name] = self._saved.get(name, SavedLogState())._replace(
+                is_marked_perhaps_lost=True
+            )
 
     def evidence(
         self, name: TopicPartition, assignment: Assignment, directory: Directory
@@ -124,34 +128,34 @@ class Checkpoints:
             is_of_another_topic=directory.topic_id not in (None, assignment.topic_id),
             is_loss_accepted=assignment.partition.awaits_unclean_election,
             is_disk_new=self._is_disk_new,
-            is_flushed_log_missing=name in self._log_directory.missing,
+            is_flushed_log_missing=name in self._log_directory.missing_logs,
             has_lost_power=self._log_directory.last_use.has_lost_power,
             may_lack_writes=self._may_lack_writes,
         )
 
     def high_watermark_of(self, name: TopicPartition, default: Offset) -> Offset:
         """The partition's high watermark before the start, or `default` if none was saved."""
-        return self._saved.get(name, Saved(default)).high_watermark
+        return self._saved.get(name, SavedLogState(default)).high_watermark
 
     def start_of(self, name: TopicPartition) -> Offset:
         """Return the partition's log start offset if earlier records are still on disk and no
         replica uses its log, and otherwise LOG_START."""
-        return self._starts.get(name, LOG_START)
+        return self._log_start_offsets.get(name, LOG_START)
 
     def keep_retired_start(self, partition: Partition) -> None:
         """Keep the log start offset of a replica that has retired, until `forget` is called."""
-        if partition.retention.is_raised:
-            self._starts[partition.name] = partition.log_start_offset
+        if partition.retention.has_deleted_records_on_disk:
+            self._log_start_offsets[partition.name] = partition.log_start_offset
 
     def forget(self, name: TopicPartition) -> None:
         """Drop a partition's offsets, because its log is gone or a replica has taken them over."""
         self._saved.pop(name, None)
-        self._starts.pop(name, None)
+        self._log_start_offsets.pop(name, None)
 
     def on_checked(self, directory_of: Callable[[TopicPartition], Directory]) -> None:
         """Note that all logs have been checked, and their loss reports are in flight. Checkpoints
         resume once the controllers have received those reports."""
-        for name in [*self._saved, *self._starts]:
+        for name in [*self._saved, *self._log_start_offsets]:
             if directory_of(name).state in NOT_CREATED:
                 self.forget(name)
                 self._files.forget_recovery_point(name)
@@ -159,7 +163,7 @@ class Checkpoints:
         self._is_disk_new = False
         self._may_lack_writes = False
         self._checked_epoch = self._broker_epoch()
-        self._is_ready_due = True
+        self._must_notify = True
         self._registered.set()
         self.on_losses_received()
 
@@ -184,8 +188,8 @@ class Checkpoints:
             await self.losses_reported.wait()
             await self.save(partitions)
             is_current = epoch == self._checked_epoch == self._broker_epoch()
-            if self._is_ready_due and is_current and self.losses_reported.is_set():
-                self._is_ready_due = False
+            if self._must_notify and is_current and self.losses_reported.is_set():
+                self._must_notify = False
                 self._on_losses_reported()
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_ms / 1_000):
@@ -223,7 +227,7 @@ class Checkpoints:
         write. If the write fails, the next checkpoint tries again."""
         self._saves_requested += 1
         number = self._saves_requested
-        async with self._writing:
+        async with self._write_lock:
             if self._saves_completed < number and self.losses_reported.is_set():
                 latest = self._saves_requested
                 await self._write(offsets_of(partitions))
@@ -249,36 +253,38 @@ class Checkpoints:
         """
         if not (self.losses_reported.is_set() and self._losses.are_all_received):
             return False
-        begun = self._begin(high_watermarks, starts)
+        checkpoint = self._begin(high_watermarks, starts)
         try:
-            self._write_files(begun)
+            self._write_files(checkpoint)
         except OSError as error:
             _log.error("checkpoint failed; the next start will run log recovery", error=error)
             return False
-        self._files.end(begun)
+        self._files.end(checkpoint)
         return True
 
     def _begin(self, high_watermarks: Offsets, starts: Offsets) -> Checkpoint:
         """Begin a checkpoint with these offsets. Logs that are not in use keep their saved ones."""
-        return self._files.begin(high_watermarks, self._starts | starts, unused=self._saved)
+        return self._files.begin(
+            high_watermarks, self._log_start_offsets | starts, unused=self._saved
+        )
 
-    def _write_files(self, begun: Checkpoint) -> None:
+    def _write_files(self, checkpoint: Checkpoint) -> None:
         self._log_directory.sync_new()  # The marks that the checkpoint removes hold the topic ids.
-        self._files.write(begun)
+        self._files.write(checkpoint)
 
-    async def _write(self, current: tuple[Offsets, Offsets]) -> None:
+    async def _write(self, offsets: tuple[Offsets, Offsets]) -> None:
         def write() -> None:
-            self._write_files(begun)
+            self._write_files(checkpoint)
             # Write this last: old high watermarks with a new boot id would look like corruption.
             self._log_directory.last_use.write_boot_id()
 
         if self._losses.are_all_received:
-            begun = self._begin(*current)
+            checkpoint = self._begin(*offsets)
             try:
                 await asyncio.to_thread(write)
             except OSError as error:
                 self._failures.failed("offsets", error=error)
             else:
-                self._files.end(begun)
+                self._files.end(checkpoint)
                 self._failures.succeeded("offsets")
-            self.has_begun.set()
+            self.first_write_attempted.set()

@@ -31,7 +31,7 @@ class DirectoryFiles:
         self._directory = directory
         self._lock = threading.Lock()
         self._is_revoked = False
-        self._calls = 0
+        self._calls_in_progress = 0
 
     def revoke(self) -> None:
         """Make all later calls behave as if the directory did not exist."""
@@ -41,21 +41,24 @@ class DirectoryFiles:
     @property
     def is_idle(self) -> bool:
         """Whether no call is in progress."""
-        return not self._calls
+        return not self._calls_in_progress
 
     def _call(
-        self, call: Callable[Parameters, Result], *args: Parameters.args, **more: Parameters.kwargs
+        self,
+        call: Callable[Parameters, Result],
+        *args: Parameters.args,
+        **kwargs: Parameters.kwargs,
     ) -> Result:
         with self._lock:
             if self._is_revoked:
                 reason = os.strerror(errno.ENOENT)
                 raise FileNotFoundError(errno.ENOENT, reason, str(self._directory))
-            self._calls += 1
+            self._calls_in_progress += 1
         try:
-            return call(*args, **more)
+            return call(*args, **kwargs)
         finally:
             with self._lock:
-                self._calls -= 1
+                self._calls_in_progress -= 1
 
     def open(self, path: Path) -> File:
         return self._call(self._files.open, path)

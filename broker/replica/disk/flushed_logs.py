@@ -45,17 +45,17 @@ def decode(data: bytes) -> dict[str, tuple[FlushedPartition, bytes]]:
     Raises:
         ValueError: The file is damaged, or of another version.
     """
-    read: dict[str, Any] = decode_json(data)
+    document: dict[str, Any] = decode_json(data)
     if not data.startswith(_HEAD):
         raise ValueError("unsupported version")
     lines = data.splitlines(keepends=True)[1:-1]
-    entries = zip(lines, read["logs"][:-1], strict=True)
-    return {fields[0]: (_partition(fields), line) for line, fields in entries}
+    entries = zip(lines, document["logs"][:-1], strict=True)
+    return {fields[0]: (_decode_partition(fields), line) for line, fields in entries}
 
 
-def _partition(fields: list[Any]) -> FlushedPartition:
-    _, topic_id, has_producers, *of_log = fields
-    modified_ns, segments, epoch_before_start, epochs, end, checkpoint_bytes = of_log
+def _decode_partition(fields: list[Any]) -> FlushedPartition:
+    _, topic_id, has_producers, *log_fields = fields
+    modified_ns, segments, epoch_before_start, epochs, end, checkpoint_bytes = log_fields
     log = FlushedLog(
         modified_ns,
         tuple(FlushedSegment(*segment) for segment in segments),

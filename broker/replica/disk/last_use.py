@@ -59,7 +59,7 @@ class LastUse:
         self._incarnation_ids: list[UUID] = []
         """The incarnation ids of the registrations since `broker-epoch` was written, oldest
         first."""
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
         self.clean_shutdown_epoch = NO_BROKER_EPOCH
         """The broker epoch that the last process wrote when it shut down gracefully."""
         self.broker_epoch = NO_BROKER_EPOCH
@@ -95,10 +95,13 @@ class LastUse:
         self.broker_epoch = max(written_epoch, self.clean_shutdown_epoch)
         self._incarnation_ids = self._read_incarnation_ids(entries)
         is_clean = self.clean_shutdown_epoch != NO_BROKER_EPOCH
-        former_boot = self._written_boot_id.partition("/")[0]
-        self.has_lost_power = not is_clean and former_boot not in ("", boot_id.partition("/")[0])
-        is_elsewhere = has_logs and not is_clean and boot_id != self._written_boot_id
-        self.may_lack_writes = self.has_lost_power or is_elsewhere
+        previous_boot_id = self._written_boot_id.partition("/")[0]
+        self.has_lost_power = not is_clean and previous_boot_id not in (
+            "",
+            boot_id.partition("/")[0],
+        )
+        has_boot_id_changed = has_logs and not is_clean and boot_id != self._written_boot_id
+        self.may_lack_writes = self.has_lost_power or has_boot_id_changed
         self.active_brokers = self._read_active_brokers()
         self.is_all_durable = is_clean or boot_id == self._written_boot_id != ""
         is_missing = self.broker_epoch == NO_BROKER_EPOCH and not self._incarnation_ids
@@ -109,7 +112,7 @@ class LastUse:
         active = self.active_brokers
         return tuple(broker_id for broker_id in broker_ids if active is None or broker_id in active)
 
-    def end_clean_shutdown(self) -> None:
+    def remove_clean_shutdown_marker(self) -> None:
         """Durably remove the clean shutdown marker. Call this before writing to any log.
 
         Raises:
@@ -120,11 +123,13 @@ class LastUse:
                 self.write_boot_id()  # From now on, this says that no record can be missing.
             except OSError as error:
                 _log.warning("write failed, will retry", file=BOOT_ID, error=error)
-        mark = self._directory / CLEAN_SHUTDOWN
+        marker_path = self._directory / CLEAN_SHUTDOWN
         if self.clean_shutdown_epoch == self.broker_epoch != NO_BROKER_EPOCH:
-            self._files.rename(mark, self._directory / BROKER_EPOCH)  # It has the same format.
-        elif self._files.exists(mark):
-            self._files.remove(mark)
+            self._files.rename(
+                marker_path, self._directory / BROKER_EPOCH
+            )  # It has the same format.
+        elif self._files.exists(marker_path):
+            self._files.remove(marker_path)
         # Sync unconditionally, because the last startup may have been killed before this sync.
         self._files.sync_directory(self._directory)
 
@@ -135,7 +140,7 @@ class LastUse:
         Returns:
             The other incarnations that may have registered since `broker-epoch` was written.
         """
-        with self._writing:
+        with self._write_lock:
             try:
                 if incarnation_id not in self._incarnation_ids:
                     self._forget_incarnations(self._incarnation_ids[: 1 - INCARNATIONS_MAX])
@@ -152,8 +157,8 @@ class LastUse:
         Raises:
             OSError.
         """
-        with self._writing:
-            self._write(BROKER_EPOCH, _epoch_file(epoch))
+        with self._write_lock:
+            self._write(BROKER_EPOCH, _encode_epoch(epoch))
             self._forget_incarnations(self._incarnation_ids.copy())
 
     def write_boot_id(self) -> None:
@@ -162,7 +167,7 @@ class LastUse:
         Raises:
             OSError.
         """
-        with self._writing:
+        with self._write_lock:
             if self._written_boot_id != self._boot_id:
                 self._write(BOOT_ID, f"{self._boot_id}\n".encode())
                 self._written_boot_id = self._boot_id
@@ -174,7 +179,7 @@ class LastUse:
             OSError.
         """
         line = " ".join(map(str, broker_ids))
-        with self._writing:
+        with self._write_lock:
             self._write(ACTIVE_BROKERS, encode_lines(f"{line}\n".encode()))
 
     def write_clean_shutdown(self, epoch: int) -> None:
@@ -183,7 +188,7 @@ class LastUse:
         Raises:
             OSError.
         """
-        self._write(CLEAN_SHUTDOWN, _epoch_file(epoch))
+        self._write(CLEAN_SHUTDOWN, _encode_epoch(epoch))
 
     def _read_epoch(self, name: str, *, if_damaged: int) -> int:
         path = self._directory / name
@@ -203,12 +208,12 @@ class LastUse:
             return None
 
     def _read_incarnation_ids(self, entries: Iterable[str]) -> list[UUID]:
-        found: list[tuple[int, UUID]] = []
+        ids_with_times: list[tuple[int, UUID]] = []
         for entry in entries:
             if (match := _INCARNATION_FILE.fullmatch(entry)) is not None:
                 _, modified_ns = self._files.stat(self._directory / entry) or (0, 0)
-                found.append((modified_ns, UUID(hex=match["id"])))
-        return [incarnation_id for _, incarnation_id in sorted(found)]
+                ids_with_times.append((modified_ns, UUID(hex=match["id"])))
+        return [incarnation_id for _, incarnation_id in sorted(ids_with_times)]
 
     def _forget_incarnations(self, incarnation_ids: Iterable[UUID]) -> None:
         for incarnation_id in incarnation_ids:
@@ -230,7 +235,7 @@ class LastUse:
         checkpoint.write_atomically(self._files, self._directory / name, data)
 
 
-def _epoch_file(broker_epoch: int) -> bytes:
+def _encode_epoch(broker_epoch: int) -> bytes:
     return json.dumps({"version": 0, "brokerEpoch": broker_epoch}).encode()
 
 

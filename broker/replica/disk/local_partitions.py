@@ -35,7 +35,7 @@ from broker.replica.disk.log_directory import (
 )
 from broker.replica.disk.loss_detection import LossDetector
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
-from broker.replica.loss_verdict import Evidence, Standing
+from broker.replica.loss_verdict import Evidence, ReplicaStatus
 from broker.replica.partition import Partition
 from klamm.common.errors import (
     RAISE_LIMIT_ADVICE,
@@ -60,16 +60,16 @@ LogLine = Callable[..., None]
 
 _UNKNOWN_TOPIC_ID = TopicId(UUID(int=0))
 
-_RESTORE = "'Controllers on an old copy of their disks' in docs/how-to/back-up-and-recover.md"
+_RESTORE_HELP = "'Controllers on an old copy of their disks' in docs/how-to/back-up-and-recover.md"
 
 
 @dataclass(slots=True)
-class _Unused:
+class _UnusedDirectory:
     """A name that has no `Partition`, and is not ABSENT."""
 
     state: State
     topic_id: TopicId | None = None
-    stored: OpenedPartition | None = None
+    opened: OpenedPartition | None = None
     """The log, in the state LOADED."""
 
 
@@ -91,7 +91,7 @@ class LocalPartitions:
         self._in_use: dict[TopicPartition, Partition] = {}
         self._by_topic: dict[str, dict[int, Partition]] = {}
         """An index of `_in_use`."""
-        self._unused: dict[TopicPartition, _Unused] = {}
+        self._unused: dict[TopicPartition, _UnusedDirectory] = {}
         """A name that is neither here nor in `_in_use` is ABSENT."""
         self.loss_detector = LossDetector(
             checkpoints, log_directory.last_use, context, self.directory
@@ -107,8 +107,8 @@ class LocalPartitions:
         return len(self._in_use)
 
     def get(self, topic: str, partition: int) -> Partition | None:
-        of_topic = self._by_topic.get(topic)
-        return None if of_topic is None else of_topic.get(partition)
+        partitions = self._by_topic.get(topic)
+        return None if partitions is None else partitions.get(partition)
 
     def of_topic(self, topic: str) -> list[Partition]:
         return list(self._by_topic.get(topic, {}).values())
@@ -126,19 +126,19 @@ class LocalPartitions:
         """What is known of the directory with this name."""
         if (partition := self._in_use.get(name)) is not None:
             state = State.IN_USE if partition.has_role else State.SUSPENDED
-            return _with_log(state, partition.topic_id, partition.log)
+            return _directory_with_log(state, partition.topic_id, partition.log)
         unused = self._unused.get(name)
         if unused is None:
             return Directory(State.ABSENT)
-        if unused.stored is None:
+        if unused.opened is None:
             return Directory(unused.state, unused.topic_id)
-        return _with_log(unused.state, unused.stored.topic_id, unused.stored.log)
+        return _directory_with_log(unused.state, unused.opened.topic_id, unused.opened.log)
 
     def unused(self, states: Collection[State] = tuple(State)) -> list[TopicPartition]:
         """The names that are in one of these states, have no `Partition`, and are not ABSENT."""
         return [name for name, unused in self._unused.items() if unused.state in states]
 
-    def stored(self) -> Iterator[tuple[TopicPartition, TopicId]]:
+    def stored_partitions(self) -> Iterator[tuple[TopicPartition, TopicId]]:
         """All partitions on the disk, with their topic ids. An id that cannot be read is zero."""
         yield from ((partition.name, partition.topic_id) for partition in self)
         for name, unused in self._unused.items():
@@ -157,10 +157,10 @@ class LocalPartitions:
 
     def count_unusable(self, image: MetadataImage) -> int:
         """The replicas that `image` assigns to this broker, and whose logs cannot be used."""
-        failed = sum(partition.offline is not None for partition in self)
-        return failed + len(self._offline(image))
+        offline_count = sum(partition.offline_reason is not None for partition in self)
+        return offline_count + len(self._offline_assignments(image))
 
-    def _offline(self, image: MetadataImage) -> dict[TopicPartition, Assignment]:
+    def _offline_assignments(self, image: MetadataImage) -> dict[TopicPartition, Assignment]:
         assignments = {name: self.assignment(name, image) for name in self.unused(OFFLINE)}
         return {name: assignment for name, assignment in assignments.items() if assignment}
 
@@ -181,17 +181,17 @@ class LocalPartitions:
         """Return this topic's replicas that `image` does not assign to this broker. They are the
         only IN_USE replicas that `release` would rename."""
         partitions = self._by_topic.get(topic, {})
-        current = image.topics.named(topic)
-        if current is None:
+        topic_image = image.topics.named(topic)
+        if topic_image is None:
             return [partition.name for partition in partitions.values()]
         # Avoid `decide` here, because a failover changes only a few of a topic's thousands of
         # partitions.
         return [
             partition.name
             for index, partition in partitions.items()
-            if partition.topic_id != current.topic_id
-            or index >= len(current.partitions)
-            or self._context.me not in current.partitions[index].replicas
+            if partition.topic_id != topic_image.topic_id
+            or index >= len(topic_image.partitions)
+            or self._context.me not in topic_image.partitions[index].replicas
         ]
 
     @property
@@ -206,12 +206,12 @@ class LocalPartitions:
     def hand_over_offline(self, image: MetadataImage) -> None:
         """Let other brokers lead the partitions whose directories are unusable here. Call this
         repeatedly, because those brokers may not be in sync yet."""
-        for name, assignment in self._offline(image).items():
+        for name, assignment in self._offline_assignments(image).items():
             self._report_loss(name, assignment)
 
     def _report_loss(self, name: TopicPartition, assignment: Assignment) -> None:
-        standing = Standing.of(assignment.partition, self._context.me)
-        self._context.report_loss(name, assignment.topic_id, self._evidence(name), standing)
+        status = ReplicaStatus.of(assignment.partition, self._context.me)
+        self._context.report_loss(name, assignment.topic_id, self._evidence(name), status)
 
     def _evidence(self, name: TopicPartition) -> Evidence:
         """The evidence about a log that has been checked."""
@@ -239,9 +239,9 @@ class LocalPartitions:
         if directory.topic_id == topic_id:
             end = end._replace(last_epoch=directory.last_epoch, offset=directory.end_offset)
         partition = self._in_use.get(name)
-        if partition is not None and partition.usable:
-            highest = max(partition.high_watermark, partition.former_high_watermark)
-            end = end._replace(high_watermark=highest)
+        if partition is not None and partition.is_usable:
+            high_watermark = max(partition.high_watermark, partition.former_high_watermark)
+            end = end._replace(high_watermark=high_watermark)
         self._context.losses.report_end(topic_id, name.partition, image.leader_epoch, end)
 
     # Start and stop.
@@ -252,10 +252,10 @@ class LocalPartitions:
         Raises:
             StartError: The log directory cannot be read, or too many files are open.
         """
-        unused: dict[TopicPartition, _Unused] = {}
+        unused: dict[TopicPartition, _UnusedDirectory] = {}
 
         def on_unopened(name: TopicPartition, unopened: UnopenedPartition) -> None:
-            unused[name] = _Unused(_state_after(unopened.error), unopened.topic_id)
+            unused[name] = _UnusedDirectory(_state_after_error(unopened.error), unopened.topic_id)
 
         try:
             logs = self._log_directory.load(config, boot_id, on_unopened)
@@ -268,8 +268,8 @@ class LocalPartitions:
                 f"The broker's directory cannot be loaded: {error}. Check the disk, and that the "
                 "user running the broker can read and write all files in it."
             ) from error
-        for name, stored in logs.items():
-            unused[name] = _Unused(State.LOADED, stored.topic_id, stored)
+        for name, opened in logs.items():
+            unused[name] = _UnusedDirectory(State.LOADED, opened.topic_id, opened)
         self._unused = unused
         return len(logs)
 
@@ -278,15 +278,17 @@ class LocalPartitions:
         for partition in self:
             partition.retire()
         online = [
-            (partition.name, _stored(partition)) for partition in self if partition.offline is None
+            (partition.name, _as_opened_partition(partition))
+            for partition in self
+            if partition.offline_reason is None
         ]
         are_all_open = len(online) == len(self) and not self.unused(set(State) - NOT_CREATED)
         offsets = offsets_of(self)
         self._in_use = {}
         self._by_topic = {}
         is_saved = await asyncio.to_thread(self._checkpoints.close, *offsets)
-        in_order = is_saved and are_all_open
-        await asyncio.to_thread(self._log_directory.close, online, broker_epoch, in_order=in_order)
+        is_clean = is_saved and are_all_open
+        await asyncio.to_thread(self._log_directory.close, online, broker_epoch, is_clean=is_clean)
 
     # Changes of state.
 
@@ -332,15 +334,17 @@ class LocalPartitions:
             case Action.REPORT_LOSS:
                 self._report_loss(name, assignment)
             case Action.WAIT if verdict.reason:
-                _log.error("partition offline", partition=name, error=verdict.reason, help=_RESTORE)
+                _log.error(
+                    "partition offline", partition=name, error=verdict.reason, help=_RESTORE_HELP
+                )
         return None
 
     def _open(self, name: TopicPartition, config: TopicConfig) -> Partition:
         partition = self._in_use.get(name)
         if partition is None:
-            stored = self._unused[name].stored
-            assert stored is not None, "the directory is LOADED"
-            return self._use(name, stored, config)
+            opened = self._unused[name].opened
+            assert opened is not None, "the directory is LOADED"
+            return self._create_replica(name, opened, config)
         partition.reconfigure(config)  # It was SUSPENDED.
         return partition
 
@@ -350,15 +354,15 @@ class LocalPartitions:
         opened = await asyncio.to_thread(self._log_directory.open, name, config)
         if isinstance(opened, UnopenedPartition):
             topic_id = opened.topic_id or self.directory(name).topic_id
-            self._unused[name] = _Unused(_state_after(opened.error), topic_id)
-            self._report(name, opened.error)
+            self._unused[name] = _UnusedDirectory(_state_after_error(opened.error), topic_id)
+            self._log_unusable(name, opened.error)
             return
         _log.info("log opened now that disk space is available", partition=name)
         if opened is None:
             del self._unused[name]
             self._log_directory.checkpoint_files.forget_recovery_point(name)
         else:
-            self._unused[name] = _Unused(State.LOADED, opened.topic_id, opened)
+            self._unused[name] = _UnusedDirectory(State.LOADED, opened.topic_id, opened)
             self._checkpoints.on_opened(name, opened)
 
     def _create(
@@ -366,28 +370,30 @@ class LocalPartitions:
     ) -> Partition | None:
         try:
             descriptors.check_spare()
-            self._context.reserve.take(PARTITION_BYTES, Priority.MAINTENANCE)
+            self._context.reserve.allocate(PARTITION_BYTES, Priority.MAINTENANCE)
             self._checkpoints.forget(name)
-            stored = self._log_directory.create(name, topic_id, config)
+            opened = self._log_directory.create(name, topic_id, config)
         except (OSError, StorageError) as error:
             is_full = is_resource_shortage(error, Operation.WRITE)
             state = State.NO_SPACE_TO_CREATE if is_full else State.CREATION_FAILED
-            self._unused[name] = _Unused(state)
-            self._report(name, error)
+            self._unused[name] = _UnusedDirectory(state)
+            self._log_unusable(name, error)
             return None
-        return self._use(name, stored, config)
+        return self._create_replica(name, opened, config)
 
-    def _use(self, name: TopicPartition, stored: OpenedPartition, config: TopicConfig) -> Partition:
+    def _create_replica(
+        self, name: TopicPartition, opened: OpenedPartition, config: TopicConfig
+    ) -> Partition:
         partition = Partition(
             name,
-            stored.topic_id,
-            stored.log,
-            stored.producers,
-            self._checkpoints.high_watermark_of(name, stored.log.log_start_offset),
+            opened.topic_id,
+            opened.log,
+            opened.producers,
+            self._checkpoints.high_watermark_of(name, opened.log.log_start_offset),
             config,
             self._context,
             self._checkpoints.start_of(name),
-            was_damaged=self.loss_detector.take_damage(name, stored.topic_id),
+            was_damaged=self.loss_detector.pop_damaged(name, opened.topic_id),
         )
         self._checkpoints.forget(name)
         self._unused.pop(name, None)
@@ -398,26 +404,26 @@ class LocalPartitions:
     def _rename(self, name: TopicPartition, verdict: Verdict, log: LogLine) -> None:
         """Carry out DELETE or KEEP_AS_STRAY."""
         unused = self._retire(name) if name in self._in_use else self._unused.pop(name)
-        stored = unused.stored
+        opened = unused.opened
         try:
-            if stored is not None:
-                log("replica dropped", partition=name, topic_id=stored.topic_id)
-                stored.log.abandon()
+            if opened is not None:
+                log("replica dropped", partition=name, topic_id=opened.topic_id)
+                opened.log.abandon()
             if verdict.action is Action.DELETE:
-                assert stored is not None, "only a log that could be opened is deleted"
-                self._to_remove.put_nowait(self._log_directory.set_aside(name, stored))
+                assert opened is not None, "only a log that could be opened is deleted"
+                self._to_remove.put_nowait(self._log_directory.rename_for_deletion(name, opened))
             else:
                 self._log_directory.keep_as_stray(
                     name, verdict.reason, self._checkpoints.start_of(name)
                 )
         except (OSError, StorageError) as error:
             _log.warning("failed to rename partition directory", partition=name, error=error)
-            state = unused.state if stored is None else _state_after(error)
-            self._unused[name] = _Unused(state, unused.topic_id)
+            state = unused.state if opened is None else _state_after_error(error)
+            self._unused[name] = _UnusedDirectory(state, unused.topic_id)
         else:
             self._checkpoints.forget(name)
             if not self._log_directory.is_name_free(name):
-                self._unused[name] = _Unused(State.RENAMED)
+                self._unused[name] = _UnusedDirectory(State.RENAMED)
 
     def free_names(self) -> list[TopicPartition]:
         """Turn RENAMED names that no thread uses any more into ABSENT ones, and return them."""
@@ -428,19 +434,19 @@ class LocalPartitions:
             del self._unused[name]
         return names
 
-    def _retire(self, name: TopicPartition) -> _Unused:
+    def _retire(self, name: TopicPartition) -> _UnusedDirectory:
         """Take a directory from its replica, and return its log."""
         partition = self._in_use.pop(name)
-        of_topic = self._by_topic[name.topic]
-        del of_topic[name.partition]
-        if not of_topic:
+        partitions = self._by_topic[name.topic]
+        del partitions[name.partition]
+        if not partitions:
             del self._by_topic[name.topic]
         self._unfollow(partition)
         self._checkpoints.keep_retired_start(partition)
         partition.retire()
-        return _Unused(State.LOADED, partition.topic_id, _stored(partition))
+        return _UnusedDirectory(State.LOADED, partition.topic_id, _as_opened_partition(partition))
 
-    def _report(self, name: TopicPartition, error: OSError | StorageError) -> None:
+    def _log_unusable(self, name: TopicPartition, error: OSError | StorageError) -> None:
         """Log why a directory cannot be used."""
         classified = classify(error, Operation.WRITE, "use", name)
         if isinstance(classified, ResourceShortageError):
@@ -458,11 +464,11 @@ class LocalPartitions:
                 _log.warning("failed to delete", path=path, error=error)
 
 
-def _with_log(state: State, topic_id: TopicId, log: Log) -> Directory:
+def _directory_with_log(state: State, topic_id: TopicId, log: Log) -> Directory:
     return Directory(state, topic_id, log.end_offset, log.epochs.last_epoch)
 
 
-def _state_after(error: OSError | StorageError) -> State:
+def _state_after_error(error: OSError | StorageError) -> State:
     """The state of a directory that could not be opened or renamed."""
     if isinstance(error, UnknownTopicIdError):
         return State.UNIDENTIFIED
@@ -471,5 +477,5 @@ def _state_after(error: OSError | StorageError) -> State:
     )
 
 
-def _stored(partition: Partition) -> OpenedPartition:
+def _as_opened_partition(partition: Partition) -> OpenedPartition:
     return OpenedPartition(partition.topic_id, partition.log, partition.producers)

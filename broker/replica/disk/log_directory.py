@@ -80,7 +80,7 @@ TOPIC_CHARACTERS_KEPT = 200
 """How much of a topic's name is kept in directory names with a suffix. File systems allow 255
 bytes."""
 
-_UNREADABLE = "'A partition whose files cannot be read' in docs/how-to/manage-partitions.md"
+_UNREADABLE_HELP = "'A partition whose files cannot be read' in docs/how-to/manage-partitions.md"
 
 _PARTITION_DIRECTORY = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})-(?P<number>0|[1-9][0-9]{0,8})")
 _DELETED_DIRECTORY = re.compile(rf"(?P<name>.+-[0-9]+)\.[0-9a-f]{{32}}{DELETE_SUFFIX}")
@@ -123,26 +123,26 @@ class LogDirectory:
         self._files = files
         self._directory = directory
         self._clock = clock
-        self._files_of: dict[TopicPartition, DirectoryFiles] = {}
+        self._files_by_partition: dict[TopicPartition, DirectoryFiles] = {}
         """Logs and threads access each partition's directory through these objects."""
         self._revoked: list[tuple[TopicPartition, DirectoryFiles]] = []
         """The same objects for renamed directories, for as long as a call may be in progress."""
         self._unsynced: list[Path] = []
         self._has_sync_failed = False
         """Whether the last attempt to sync the directories in `_unsynced` has failed."""
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
         """This lock is held while new directories are synced, and while checkpoint files are
         written. When the broker stops, the thread of a cancelled task may still be writing."""
         self._marks = Marks(files, directory, self._files_in)
-        self.checkpoint_files = CheckpointFiles(files, directory, self._marks, self._writing)
-        self._flushed: dict[str, bytes] = {}
+        self.checkpoint_files = CheckpointFiles(files, directory, self._marks, self._write_lock)
+        self._flushed_lines: dict[str, bytes] = {}
         """The lines of `flushed-logs`, by directory."""
-        self._flushed_written: tuple[bytes, ...] | None = ()
+        self._written_flushed_lines: tuple[bytes, ...] | None = ()
         """The lines on disk, or None if they are unknown. A startup that fails before reading the
         file has nothing to write."""
-        self.missing: frozenset[TopicPartition] = frozenset()
+        self.missing_logs: frozenset[TopicPartition] = frozenset()
         """The logs that had flushed records, but whose directories `load` did not find."""
-        self._opening: tuple[int, int] | None = None
+        self._load_progress: tuple[int, int] | None = None
         """While `load` runs: how many directories it has opened, and how many there are."""
         self._checked_bytes = 0
         self.last_use = LastUse(files, directory)
@@ -152,9 +152,9 @@ class LogDirectory:
     @property
     def progress(self) -> str:
         """Describe the progress of `load` for people. Empty before and after it."""
-        if (opening := self._opening) is None:
+        if (progress := self._load_progress) is None:
             return ""
-        opened, total = opening
+        opened, total = progress
         checked_mib = self._checked_bytes >> 20
         return f"{opened} of {total} directories opened, {checked_mib} MiB checked after a crash"
 
@@ -189,14 +189,14 @@ class LogDirectory:
         entries = self._files.list(self._directory)
         self._load_last_use(boot_id, entries)
         self.checkpoint_files.load()
-        found: dict[TopicPartition, OpenedPartition] = {}
+        partitions: dict[TopicPartition, OpenedPartition] = {}
         self.strays.load(entries)
         flushed = self._read_flushed()
-        data_config = log_config(config)
-        self._flushed_written = None
+        default_log_config = log_config(config)
+        self._written_flushed_lines = None
         self._forget_absent(entries)
-        for at, entry in enumerate(entries):
-            self._opening = (at, len(entries))
+        for index, entry in enumerate(entries):
+            self._load_progress = (index, len(entries))
             path = self._directory / entry
             if _DELETED_DIRECTORY.fullmatch(entry):
                 self._remove_leftover(path)
@@ -206,34 +206,35 @@ class LogDirectory:
                 continue
             name = TopicPartition(match["topic"], int(match["number"]))
             if entry in flushed:
-                known, line = flushed[entry]
-                stored = self._reopen(name, known, data_config)
-                if stored is not None:
-                    found[name] = stored
-                    self._flushed[entry] = line
+                flushed_partition, line = flushed[entry]
+                reopened = self._reopen(name, flushed_partition, default_log_config)
+                if reopened is not None:
+                    partitions[name] = reopened
+                    self._flushed_lines[entry] = line
                     continue
             opened = self.open(name, config)
             if isinstance(opened, UnopenedPartition):
                 error = opened.error
                 if lacks_descriptor(error):
                     raise error  # With some logs missing, the broker would report them as lost.
-                _log.error("failed to open log", partition=name, error=error, help=_UNREADABLE)
+                _log.error("failed to open log", partition=name, error=error, help=_UNREADABLE_HELP)
                 on_unopened(name, opened)
             elif opened is None:
                 self.checkpoint_files.forget_recovery_point(name)
             else:
-                found[name] = opened
-        self._opening = None
-        return found
+                partitions[name] = opened
+        self._load_progress = None
+        return partitions
 
     def _forget_absent(self, entries: Sequence[str]) -> None:
-        """Drop the recovery points of logs without a directory, and note which are `missing`."""
+        """Drop the recovery points of logs without a directory, and note which are
+        `missing_logs`."""
         present = set(entries)
         deleted = {match["name"] for match in map(_DELETED_DIRECTORY.fullmatch, entries) if match}
         absent = [
             name for name in self.checkpoint_files.recovery_points if str(name) not in present
         ]
-        self.missing = frozenset(
+        self.missing_logs = frozenset(
             name
             for name in absent
             if self.checkpoint_files.recovery_point(name) > LOG_START
@@ -248,7 +249,7 @@ class LogDirectory:
         self.history.load(entries)
         if self.last_use.is_epoch_unknown:
             self.history.forget()  # The controllers would not notice that they are out of date.
-        self.last_use.end_clean_shutdown()
+        self.last_use.remove_clean_shutdown_marker()
 
     def open(
         self, name: TopicPartition, config: TopicConfig
@@ -276,7 +277,7 @@ class LogDirectory:
             UnknownTopicIdError, OSError.
         """
         path = self._path(name)
-        topic_id = self._topic_id(name) or self._restore_topic_id(name)
+        topic_id = self._read_topic_id(name) or self._restore_topic_id(name)
         if topic_id is None and self._has_records(path):
             raise UnknownTopicIdError(
                 f"{path / PARTITION_METADATA} is missing, damaged or in an unknown format, so the "
@@ -297,35 +298,35 @@ class LogDirectory:
         topic_ids = recreated_topic_ids(self._files.list(path))
         if len(topic_ids) != 1 or _intact_copy(self._read(path, PARTITION_METADATA) or b""):
             return None
-        self._write(path, PARTITION_METADATA, _metadata(name, topic_ids[0]))
+        self._write(path, PARTITION_METADATA, _encode_partition_metadata(name, topic_ids[0]))
         return topic_ids[0]
 
     def _load_checked(
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
     ) -> OpenedPartition:
         path = self._path(name)
-        self._marks.find(name, topic_id)
-        if Mark.RECREATED in self._marks.of(name, topic_id):
+        self._marks.load(name, topic_id)
+        if Mark.RECREATED in self._marks.marks_of(name, topic_id):
             self.checkpoint_files.forget_recovery_point(name)
         self._unsynced.append(path)  # The last process may have ended before it synced it.
-        stored = self._open(name, topic_id, config)
+        opened = self._open(name, topic_id, config)
         try:
-            self._accept_end(name, stored)
+            self._lower_offsets_to_end(name, opened)
             if self.last_use.clean_shutdown_epoch < 0:
-                self._rewrite_unflushed(name, stored, config)
+                self._rewrite_unflushed(name, opened, config)
         except (OSError, StorageError):
-            stored.log.abandon()
+            opened.log.abandon()
             raise
-        marks = self._marks.of(name, topic_id)
-        if (loss := _loss_of(stored.log)) is not None:
+        marks = self._marks.marks_of(name, topic_id)
+        if (loss := _loss_mark_of(opened.log)) is not None:
             marks.add(loss)
             with suppress(OSError):  # The next start will probably find the same damage.
                 self._marks.add(name, topic_id, loss)
-        stored.marks = frozenset(marks)
-        return stored
+        opened.marks = frozenset(marks)
+        return opened
 
     def _rewrite_unflushed(
-        self, name: TopicPartition, stored: OpenedPartition, config: TopicConfig
+        self, name: TopicPartition, opened: OpenedPartition, config: TopicConfig
     ) -> None:
         """Rewrite whatever the last process is not known to have flushed. If its fsync failed, the
         page cache still has that data, but no later fsync would write it.
@@ -333,22 +334,22 @@ class LogDirectory:
         Raises:
             OSError, StorageError.
         """
-        if Mark.RECREATED in self._marks.of(name, stored.topic_id):
+        if Mark.RECREATED in self._marks.marks_of(name, opened.topic_id):
             rewrite_whole(self._files_in(name), self._path(name) / PARTITION_METADATA)
-        stored.log.rewrite_unflushed(self.checkpoint_files.recovery_point(name))
-        if stored.log.rewritten_records >= config.flush_messages:
-            stored.log.flush()  # Flush before a leader commits them, and while off the event loop.
+        opened.log.rewrite_unflushed(self.checkpoint_files.recovery_point(name))
+        if opened.log.rewritten_records >= config.flush_messages:
+            opened.log.flush()  # Flush before a leader commits them, and while off the event loop.
 
-    def _accept_end(self, name: TopicPartition, stored: OpenedPartition) -> None:
+    def _lower_offsets_to_end(self, name: TopicPartition, opened: OpenedPartition) -> None:
         """Lower any saved offsets that are past the end of a newly opened log. Otherwise they would
         apply to the new records that get those offsets.
 
         Raises:
             OSError.
         """
-        end_offset = stored.log.end_offset
+        end_offset = opened.log.end_offset
         if end_offset < self.checkpoint_files.recovery_point(name):  # No crash explains that.
-            self._marks.add(name, stored.topic_id, Mark.LOST)
+            self._marks.add(name, opened.topic_id, Mark.LOST)
             with unless_disk_is_full():  # Then the next start finds the same loss.
                 self.checkpoint_files.lower_recovery_point(name, end_offset)
         if end_offset < self.checkpoint_files.log_start(name):
@@ -404,16 +405,16 @@ class LogDirectory:
         instead."""
         path = self._path(name)
         try:
-            data = Log.reopen(self._files_in(name), path, config, flushed.log)
-            if data is None:
+            log = Log.reopen(self._files_in(name), path, config, flushed.log)
+            if log is None:
                 return None
-            data.before_truncation = partial(self._before_truncation, name)
+            log.before_truncation = partial(self._before_truncation, name)
             producers = ProducerStateManager()
             if flushed.has_producers:
-                producers = self._producers(path, data)
+                producers = self._load_producers(path, log)
             else:
-                producers.begin_at(data.end_offset)
-            return OpenedPartition(flushed.topic_id, data, producers)
+                producers.begin_at(log.end_offset)
+            return OpenedPartition(flushed.topic_id, log, producers)
         except (OSError, StorageError):
             return None
 
@@ -448,7 +449,7 @@ class LogDirectory:
             self._marks.add(name, topic_id, Mark.RECREATED)
             file = self._files.open(path / PARTITION_METADATA)
             try:
-                file.append(_metadata(name, topic_id))
+                file.append(_encode_partition_metadata(name, topic_id))
             finally:
                 file.close()
             created = self._open(name, topic_id, config)
@@ -464,8 +465,8 @@ class LogDirectory:
         """Whether a directory contains only the debris of a crash during its creation or removal:
         no topic id, no records, and no foreign files. An unreadable directory does not count."""
         try:
-            is_own = all(map(_OWN_FILE.fullmatch, self._files.list(self._path(name))))
-            return is_own and self._identify(name) is None
+            has_only_own_files = all(map(_OWN_FILE.fullmatch, self._files.list(self._path(name))))
+            return has_only_own_files and self._identify(name) is None
         except (OSError, StorageError):
             return False
 
@@ -475,15 +476,17 @@ class LogDirectory:
         Raises:
             OSError: The disk failed. The next call flushes the same directories again.
         """
-        with self._writing:
-            new = self._unsynced
+        with self._write_lock:
+            new_paths = self._unsynced
             self._unsynced = []
             try:
-                in_parallel(self._sync_new, new)
-                if new:
+                in_parallel(self._sync_new, new_paths)
+                if new_paths:
                     self._files.sync_directory(self._directory)
             except OSError:
-                self._unsynced += new  # For the next attempt: there may be too many open files.
+                self._unsynced += (
+                    new_paths  # For the next attempt: there may be too many open files.
+                )
                 self._has_sync_failed = True
                 raise
             self._has_sync_failed = False
@@ -502,15 +505,15 @@ class LogDirectory:
         except FileNotFoundError:
             pass  # The partition was deleted meanwhile, on the event loop.
 
-    def set_aside(self, name: TopicPartition, stored: OpenedPartition) -> Path:
+    def rename_for_deletion(self, name: TopicPartition, opened: OpenedPartition) -> Path:
         """Rename a partition's directory so that it no longer counts. Returns the new path, which
         the caller passes to `remove` later.
 
         Nothing is flushed, for the reason given in `create`.
         """
-        stored.log.abandon()
+        opened.log.abandon()
         self._revoke(name)
-        deleted_path = self._directory / f"{_short_name(name)}.{stored.topic_id.hex}{DELETE_SUFFIX}"
+        deleted_path = self._directory / f"{_short_name(name)}.{opened.topic_id.hex}{DELETE_SUFFIX}"
         if self._files.exists(deleted_path):
             self._remove_tree(deleted_path)
         self._files.rename(self._path(name), deleted_path)
@@ -526,7 +529,7 @@ class LogDirectory:
         """
         self._revoke(name)
         if self._files.exists(self._path(name)):
-            label = self.strays.keep_start(self._path(name), name, log_start_offset)
+            label = self.strays.save_log_start_offset(self._path(name), name, log_start_offset)
             self.strays.add(self._path(name), _short_name(name), reason, label)
         self.checkpoint_files.forget_recovery_point(name)
 
@@ -537,14 +540,14 @@ class LogDirectory:
         return all(former != name for former, _ in self._revoked)
 
     def _files_in(self, name: TopicPartition) -> DirectoryFiles:
-        if name not in self._files_of:
-            self._files_of[name] = DirectoryFiles(self._files, self._path(name))
-        return self._files_of[name]
+        if name not in self._files_by_partition:
+            self._files_by_partition[name] = DirectoryFiles(self._files, self._path(name))
+        return self._files_by_partition[name]
 
     def _revoke(self, name: TopicPartition) -> None:
-        self._flushed.pop(str(name), None)
+        self._flushed_lines.pop(str(name), None)
         self._marks.forget(name)
-        files = self._files_of.pop(name, None)
+        files = self._files_by_partition.pop(name, None)
         if files is not None:
             files.revoke()
             if not files.is_idle:
@@ -561,77 +564,77 @@ class LogDirectory:
             self.checkpoint_files.write_recovery_points()
         self._remove_tree(path)
 
-    def is_noted(self, name: TopicPartition, data: Log) -> bool:
+    def is_recorded_as_flushed(self, name: TopicPartition, log: Log) -> bool:
         """Whether the whole log is on the disk, and `write_flushed_logs` will record that."""
-        return data.saved_version == data.version and str(name) in self._flushed
+        return log.saved_version == log.version and str(name) in self._flushed_lines
 
-    def note_flushed(self, name: TopicPartition, stored: OpenedPartition) -> None:
+    def record_flushed(self, name: TopicPartition, opened: OpenedPartition) -> None:
         """Note that all of a partition's state is on disk, for `write_flushed_logs`. The caller
         must make sure that no other thread is using the partition's log.
 
         Raises:
             OSError.
         """
-        stored.log.saved_version = stored.log.version
-        self._flushed.pop(str(name), None)
-        state = stored.log.describe_flushed()
+        opened.log.saved_version = opened.log.version
+        self._flushed_lines.pop(str(name), None)
+        state = opened.log.describe_flushed()
         # The next startup has to rediscover any damage or marks.
-        if state is not None and stored.log.damaged_from is None and name not in self._marks:
-            flushed_partition = FlushedPartition(stored.topic_id, stored.producers.has_state, state)
-            self._flushed[str(name)] = flushed_logs.encode_line(str(name), flushed_partition)
+        if state is not None and opened.log.damaged_from is None and name not in self._marks:
+            flushed_partition = FlushedPartition(opened.topic_id, opened.producers.has_state, state)
+            self._flushed_lines[str(name)] = flushed_logs.encode_line(str(name), flushed_partition)
 
     def write_flushed_logs(self) -> None:
         """Write `flushed-logs` if it has changed."""
         # Copy it in one step, because the event loop may change it.
-        lines = tuple(self._flushed.values())
+        lines = tuple(self._flushed_lines.values())
         self.sync_new()
-        with self._writing:
-            if lines != self._flushed_written:
+        with self._write_lock:
+            if lines != self._written_flushed_lines:
                 self._write(self._directory, FLUSHED_LOGS, flushed_logs.encode(lines))
-                self._flushed_written = lines
+                self._written_flushed_lines = lines
 
     def close(
         self,
         partitions: Iterable[tuple[TopicPartition, OpenedPartition]],
         broker_epoch: int,
         *,
-        in_order: bool = True,
+        is_clean: bool = True,
     ) -> None:
         """Flush and close all logs, and write the files that mark a clean shutdown. The shutdown
-        is not marked as clean if a log could not be closed, or if `in_order` is False, because the
+        is not marked as clean if a log could not be closed, or if `is_clean` is False, because the
         next start then has to check the logs. Disk errors are logged."""
         partitions = tuple(partitions)
-        closed = in_parallel(lambda partition: self._close(*partition), partitions)
+        close_results = in_parallel(lambda partition: self._close(*partition), partitions)
         try:
             self.sync_new()
-            for (name, partition), is_closed in zip(partitions, closed, strict=True):
-                if is_closed and not self.is_noted(name, partition.log):
-                    self.note_flushed(name, partition)
+            for (name, partition), is_closed in zip(partitions, close_results, strict=True):
+                if is_closed and not self.is_recorded_as_flushed(name, partition.log):
+                    self.record_flushed(name, partition)
             self.write_flushed_logs()
-            if in_order and all(closed):
+            if is_clean and all(close_results):
                 self.last_use.write_clean_shutdown(broker_epoch)
         except OSError as error:
             _log.error("unclean shutdown: logs will be checked at the next start", error=error)
 
-    def _close(self, name: TopicPartition, stored: OpenedPartition) -> bool:
-        data = stored.log
+    def _close(self, name: TopicPartition, opened: OpenedPartition) -> bool:
+        log = opened.log
         try:
-            data.undo_failed_append()
-            if data.end_offset > data.log_start_offset or data.has_failed:
-                data.flush()  # First, because the disk may be too full for the other files.
-            if stored.producers.has_state and data.snapshot_end < data.end_offset:
-                data.saved_version = None  # Otherwise the next start would read the log's tail.
-            if data.saved_version == data.version:
-                data.abandon()
+            log.undo_failed_append()
+            if log.end_offset > log.log_start_offset or log.has_failed:
+                log.flush()  # First, because the disk may be too full for the other files.
+            if opened.producers.has_state and log.snapshot_end < log.end_offset:
+                log.saved_version = None  # Otherwise the next start would read the log's tail.
+            if log.saved_version == log.version:
+                log.abandon()
                 return True
-            has_any = data.end_offset > data.log_start_offset or stored.producers.table
-            if has_any and data.damaged_from is None:  # See `write_producers`.
+            has_content = log.end_offset > log.log_start_offset or opened.producers.table
+            if has_content and log.damaged_from is None:  # See `write_producers`.
                 write_producers(
-                    data,
-                    stored.producers.snapshot(data.epochs),
-                    durably=stored.producers.has_state,
+                    log,
+                    opened.producers.snapshot(log.epochs),
+                    durably=opened.producers.has_state,
                 )
-            data.close(durably=not data.are_derived_files_recent)
+            log.close(durably=not log.are_derived_files_recent)
         except (OSError, StorageError) as error:
             _log.error("failed to close log", partition=name, error=error)
             return False
@@ -640,11 +643,11 @@ class LogDirectory:
     def _open(
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
     ) -> OpenedPartition:
-        clean = self.last_use.clean_shutdown_epoch >= 0
+        is_clean = self.last_use.clean_shutdown_epoch >= 0
         try:
-            return self._open_as(name, topic_id, config, clean_shutdown=clean)
+            return self._open_as(name, topic_id, config, clean_shutdown=is_clean)
         except CorruptLogError:
-            if not clean:
+            if not is_clean:
                 raise
             # After a clean shutdown, only the ends of segments are checked. Now check everything.
             return self._open_as(name, topic_id, config, clean_shutdown=False)
@@ -657,7 +660,7 @@ class LogDirectory:
     ) -> OpenedPartition:
         path = self._path(name)
         recovery_point = self.checkpoint_files.recovery_point(name)
-        data = Log.open(
+        log = Log.open(
             self._files_in(name),
             path,
             log_config(config),
@@ -667,13 +670,13 @@ class LogDirectory:
             on_checked=self._on_checked,
             before_recovery_truncation=partial(self._mark_truncated, name, topic_id),
         )
-        data.before_truncation = partial(self._before_truncation, name)
+        log.before_truncation = partial(self._before_truncation, name)
         if (
-            data.end_offset == self.checkpoint_files.recovery_points.get(name)
-            and not data.recovery.truncations
+            log.end_offset == self.checkpoint_files.recovery_points.get(name)
+            and not log.recovery.truncations
         ):
-            data.saved_version = data.version
-        for truncation in data.recovery.truncations:
+            log.saved_version = log.version
+        for truncation in log.recovery.truncations:
             _log.warning(
                 "log truncated during recovery",
                 path=truncation.path,
@@ -681,31 +684,31 @@ class LogDirectory:
                 bytes_cut=truncation.bytes_removed,
                 reason=truncation.reason,
             )
-        for damage in data.recovery.damaged:
+        for damage in log.recovery.damaged:
             metrics.BROKER_LOG_DAMAGE.inc()
             _log.error("the log is damaged", partition=name, error=damage)
         try:
-            producers = self._producers(path, data)
+            producers = self._load_producers(path, log)
         except CorruptLogError:
-            data.abandon()
+            log.abandon()
             raise
-        if data.end_offset < SAVE_INTERVAL_RECORDS and data.size_bytes < SAVE_INTERVAL_BYTES:
-            data.coarse_end_at_save = data.coarse_end  # The whole log is a short tail.
-        return OpenedPartition(topic_id, data, producers)
+        if log.end_offset < SAVE_INTERVAL_RECORDS and log.size_bytes < SAVE_INTERVAL_BYTES:
+            log.coarse_end_at_save = log.coarse_end  # The whole log is a short tail.
+        return OpenedPartition(topic_id, log, producers)
 
-    def _producers(self, path: Path, data: Log) -> ProducerStateManager:
+    def _load_producers(self, path: Path, log: Log) -> ProducerStateManager:
         producers = ProducerStateManager()
         now_ms = self._clock.monotonic_ms()
         # It lists every aborted transaction, in fewer bytes than the transaction has in the log.
-        snapshot = self._read(path, PRODUCERS_SNAPSHOT, extra_bytes=data.size_bytes)
-        start = data.log_start_offset
+        snapshot = self._read(path, PRODUCERS_SNAPSHOT, extra_bytes=log.size_bytes)
+        start = log.log_start_offset
         if snapshot is not None:
-            start = producers.restore(snapshot, data.epochs, now_ms)
-        data.snapshot_end = start
-        producers.replay(data, start, now_ms)
+            start = producers.restore(snapshot, log.epochs, now_ms)
+        log.snapshot_end = start
+        producers.replay(log, start, now_ms)
         return producers
 
-    def _topic_id(self, name: TopicPartition) -> TopicId | None:
+    def _read_topic_id(self, name: TopicPartition) -> TopicId | None:
         """The topic id in a partition's directory; None if there is none, or if the directory
         belongs to another partition."""
         data = self._read(self._path(name), PARTITION_METADATA) or b""
@@ -757,7 +760,7 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
     encode = producers.snapshot_encoder(log.epochs)
     end_offset = log.end_offset
     token = log.validity_token
-    is_whole = log.damaged_from is None
+    is_undamaged = log.damaged_from is None
 
     def write(snapshot: bytes) -> None:
         if end_offset >= log.snapshot_end:  # Another thread may have written a later one.
@@ -765,15 +768,15 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
             log.snapshot_end = end_offset
 
     def save() -> Offset:
-        durable = log.checkpoint()
-        if is_whole:
+        durable_offset = log.checkpoint()
+        if is_undamaged:
             log.unless_truncated(token, partial(write, encode()))
-        return durable
+        return durable_offset
 
     return save
 
 
-def _loss_of(log: Log) -> Mark | None:
+def _loss_mark_of(log: Log) -> Mark | None:
     """Return the mark for a newly opened log, or None if it is intact."""
     if log.recovery.lost_something:
         return Mark.LOST
@@ -784,7 +787,7 @@ def _short_name(name: TopicPartition) -> str:
     return f"{name.topic[:TOPIC_CHARACTERS_KEPT]}-{name.partition}"
 
 
-def _metadata(name: TopicPartition, topic_id: TopicId) -> bytes:
+def _encode_partition_metadata(name: TopicPartition, topic_id: TopicId) -> bytes:
     """Return the contents of `partition.metadata`: Kafka's two lines, the partition number, and a
     checksum. The file holds two copies, because nothing else says which topic the log belongs
     to."""

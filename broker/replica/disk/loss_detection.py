@@ -13,7 +13,7 @@ from broker.replica.context import ReplicaContext
 from broker.replica.directory_state import Assignment, Directory
 from broker.replica.disk.checkpoints import Checkpoints
 from broker.replica.disk.last_use import LastUse
-from broker.replica.loss_verdict import LossVerdict, Standing
+from broker.replica.loss_verdict import LossVerdict, ReplicaStatus
 from klamm.common.ids import TopicId, TopicPartition
 from klamm.metadata.image import TopicImage
 from klamm.metadata.strays import summarize_by_topic
@@ -36,13 +36,13 @@ class LossDetector:
         self._last_use = last_use
         self._context = context
         self._directory_of = directory_of
-        self._found_damaged: set[tuple[TopicPartition, TopicId]] = set()
+        self._damaged_logs: set[tuple[TopicPartition, TopicId]] = set()
         """The logs whose verdict at the check was DAMAGED, until a replica uses them."""
 
     def check_all(self, topics: Iterable[TopicImage]) -> None:
         """Check the logs of all partitions of these topics that are assigned to this broker."""
         me = self._context.me
-        replaced: list[TopicPartition] = []
+        replaced_partitions: list[TopicPartition] = []
         for topic in topics:
             for partition in topic.partitions:
                 name = TopicPartition(topic.name, partition.partition)
@@ -50,13 +50,13 @@ class LossDetector:
                     continue
                 self.check(name, Assignment(topic.topic_id, partition))
                 if partition.replicas == (me,) and partition.awaits_unclean_election:
-                    replaced.append(name)
-        if replaced:
+                    replaced_partitions.append(name)
+        if replaced_partitions:
             _log.warning(
                 "this broker's log directory has changed. Partitions with no other replica "
                 "continue with whatever records the new directory holds; those in the old "
                 "directory are lost",
-                topics=summarize_by_topic(replaced),
+                topics=summarize_by_topic(replaced_partitions),
             )
         self._checkpoints.on_checked(self._directory_of)
 
@@ -65,13 +65,13 @@ class LossDetector:
         topic_id, image = assignment
         evidence = self._checkpoints.evidence(name, assignment, self._directory_of(name))
         if loss_verdict.judge(evidence) is LossVerdict.DAMAGED:
-            self._found_damaged.add((name, topic_id))
+            self._damaged_logs.add((name, topic_id))
         active = self._last_use.active_among(image.replicas)
-        standing = Standing.of(image, self._context.me)._replace(active_before=active)
-        self._context.report_loss(name, topic_id, evidence, standing)
+        status = ReplicaStatus.of(image, self._context.me)._replace(previously_active=active)
+        self._context.report_loss(name, topic_id, evidence, status)
 
-    def take_damage(self, name: TopicPartition, topic_id: TopicId) -> bool:
+    def pop_damaged(self, name: TopicPartition, topic_id: TopicId) -> bool:
         """Whether the check found a log DAMAGED. The caller takes over remembering that."""
-        is_damaged = (name, topic_id) in self._found_damaged
-        self._found_damaged.discard((name, topic_id))
+        is_damaged = (name, topic_id) in self._damaged_logs
+        self._damaged_logs.discard((name, topic_id))
         return is_damaged

@@ -59,7 +59,7 @@ class Marks:
         """Whether a partition has any mark."""
         return name in self._marks
 
-    def find(self, name: TopicPartition, topic_id: TopicId) -> None:
+    def load(self, name: TopicPartition, topic_id: TopicId) -> None:
         """Look for marks that an earlier process left in a partition's directory.
 
         Raises:
@@ -67,9 +67,9 @@ class Marks:
         """
         for mark in Mark:
             if self._files.exists(self._path(name, topic_id, mark)):
-                self._note(name, self._path(name, topic_id, mark))
+                self._remember(name, self._path(name, topic_id, mark))
 
-    def of(self, name: TopicPartition, topic_id: TopicId) -> set[Mark]:
+    def marks_of(self, name: TopicPartition, topic_id: TopicId) -> set[Mark]:
         """The marks of a partition."""
         paths = self._marks[name].paths if name in self._marks else ()
         return {mark for mark in Mark if self._path(name, topic_id, mark) in paths}
@@ -84,13 +84,15 @@ class Marks:
         self._files.open(path).close()
         if mark is Mark.LOST:  # After a power failure, every log counts as perhaps lost anyway.
             self._files.sync_directory(path.parent)
-        self._note(name, path)
+        self._remember(name, path)
 
     def forget(self, name: TopicPartition) -> None:
         """Forget the marks of a partition whose directory is renamed or removed."""
         self._marks.pop(name, None)
 
-    def among(self, names: Container[TopicPartition]) -> dict[TopicPartition, DirectoryMarks]:
+    def for_partitions(
+        self, names: Container[TopicPartition]
+    ) -> dict[TopicPartition, DirectoryMarks]:
         """The present marks of these partitions, for `remove_files` and `on_removed`."""
         return {name: marks for name, marks in list(self._marks.items()) if name in names}
 
@@ -100,10 +102,10 @@ class Marks:
             if self._marks.get(name) is marks:
                 del self._marks[name]
 
-    def _note(self, name: TopicPartition, path: Path) -> None:
-        others = self._marks[name].paths if name in self._marks else ()
-        if path not in others:
-            self._marks[name] = DirectoryMarks(self._files_in(name), (*others, path))
+    def _remember(self, name: TopicPartition, path: Path) -> None:
+        known_paths = self._marks[name].paths if name in self._marks else ()
+        if path not in known_paths:
+            self._marks[name] = DirectoryMarks(self._files_in(name), (*known_paths, path))
 
     def _path(self, name: TopicPartition, topic_id: TopicId, mark: Mark) -> Path:
         return self._directory / str(name) / f"{topic_id.hex}{mark.value}"

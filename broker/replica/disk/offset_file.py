@@ -18,9 +18,9 @@ class OffsetFile:
         """What the next `write` writes."""
         self._files = files
         self._path = path
-        self._written: Offsets | None = None
+        self._written_offsets: Offsets | None = None
         """The contents of the file; None if they are not known."""
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
 
     def read(self) -> None:
         """Take `offsets` from the file.
@@ -29,7 +29,7 @@ class OffsetFile:
             CorruptCheckpointError, OSError.
         """
         self.offsets = checkpoint.read_offsets(self._files, self._path)
-        self._written = self.offsets.copy()
+        self._written_offsets = self.offsets.copy()
 
     def write(self) -> None:
         """Write `offsets` durably, unless the file already has them.
@@ -37,7 +37,7 @@ class OffsetFile:
         Raises:
             OSError.
         """
-        with self._writing:
+        with self._write_lock:
             self._write()
 
     def lower(self, name: TopicPartition, limit: Offset) -> None:
@@ -46,21 +46,23 @@ class OffsetFile:
         Raises:
             OSError: The file may still have a larger one.
         """
-        with self._writing:
+        with self._write_lock:
             if self.offsets.get(name, LOG_START) > limit:
                 self.offsets[name] = limit
-            if self._written is None:
+            if self._written_offsets is None:
                 may_be_larger = self._files.stat(self._path) is not None
             else:
-                may_be_larger = self._written.get(name, LOG_START) > limit
+                may_be_larger = self._written_offsets.get(name, LOG_START) > limit
             if may_be_larger:
                 self._write()
 
     def _write(self) -> None:
         # Copy them in one step, because the event loop may change them.
         offsets = self.offsets.copy()
-        if offsets != self._written:
+        if offsets != self._written_offsets:
             checkpoint.write_temporary(self._files, self._path, checkpoint.encode_offsets(offsets))
-            self._written = None  # After an error, the file may have the old or the new ones.
+            self._written_offsets = (
+                None  # After an error, the file may have the old or the new ones.
+            )
             checkpoint.rename_temporary(self._files, self._path)
-            self._written = offsets
+            self._written_offsets = offsets

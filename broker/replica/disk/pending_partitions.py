@@ -23,7 +23,7 @@ class PendingPartitions:
 
     def __init__(self) -> None:
         self._names: dict[TopicPartition, None] = {}
-        self._any = asyncio.Event()
+        self._not_empty = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._names)
@@ -31,17 +31,17 @@ class PendingPartitions:
     def add(self, names: Iterable[TopicPartition]) -> None:
         self._names.update(dict.fromkeys(names))
         if self._names:
-            self._any.set()
+            self._not_empty.set()
 
     async def wait(self) -> None:
         """Return when there are queued partitions."""
-        await self._any.wait()
+        await self._not_empty.wait()
 
-    def take(self) -> TopicPartition:
+    def pop(self) -> TopicPartition:
         """Remove and return the first partition of the queue, which must not be empty. It may have
         been deleted or created meanwhile."""
         name = next(iter(self._names))
         del self._names[name]
         if not self._names:
-            self._any.clear()
+            self._not_empty.clear()
         return name

@@ -57,11 +57,11 @@ class FollowedHistory:
         self._has_write_failed = False
         self._count_files: list[str] = []
         """The names that end with ASSIGNMENTS_SUFFIX: one, or none in a new directory."""
-        self._seen: list[AssignmentCount] = []
+        self._last_counts: list[AssignmentCount] = []
         """The latest count of the last image; before the first image, the stored counts."""
         self._adopted_id: UUID | None = None
         """The history that this process has adopted last."""
-        self._mixed_id: UUID | None = None
+        self._rolled_back_id: UUID | None = None
         """A history that was rolled back while this process followed it. The image may contain
         records from both branches, so only the next startup can check the partitions against it."""
 
@@ -80,7 +80,7 @@ class FollowedHistory:
         """
         self._count_files = [name for name in entries if name.endswith(ASSIGNMENTS_SUFFIX)]
         with suppress(ValueError):
-            self._seen = [_parse_count_file(name) for name in self._count_files]
+            self._last_counts = [_parse_count_file(name) for name in self._count_files]
         try:
             data = checkpoint.read_whole(self._files, self._path)
             if data is not None:
@@ -101,11 +101,11 @@ class FollowedHistory:
             history_id: The id in the broker's registration.
             counts: The image's `assignment_counts`.
         """
-        seen = self._seen
-        self._seen = [counts[-1] if counts else NO_ASSIGNMENTS]
+        previous_counts = self._last_counts
+        self._last_counts = [counts[-1] if counts else NO_ASSIGNMENTS]
         if self._id is None:
             return
-        if not seen:
+        if not previous_counts:
             _log.warning(
                 "a file is missing or damaged and will be replaced; no partition is deleted during "
                 "this startup",
@@ -113,8 +113,11 @@ class FollowedHistory:
             )
             self._try_to_forget()
             return
-        includes_seen = all(assignment_counts.includes(counts, each) for each in seen)
-        if self._id == history_id and includes_seen:
+        includes_previous = all(
+            assignment_counts.includes(counts, assignment_count)
+            for assignment_count in previous_counts
+        )
+        if self._id == history_id and includes_previous:
             try:
                 self._store_count()
             except OSError:  # `adopt` tries again, and logs the error.
@@ -123,7 +126,7 @@ class FollowedHistory:
                 self._has_write_failed = True
             return
         if history_id == self._adopted_id:
-            self._mixed_id = history_id
+            self._rolled_back_id = history_id
         _log.warning(
             "the controllers' log does not continue the metadata this broker has followed. "
             "Partitions that are no longer assigned to it are kept as strays"
@@ -134,18 +137,18 @@ class FollowedHistory:
         """Make sure that only the latest count has a file. The name needs no separate sync, because
         it becomes durable together with any new partition beside it."""
         directory = self._path.parent
-        latest = [_count_file(each) for each in self._seen]
-        former = [name for name in self._count_files if name not in latest]
-        if latest[0] not in self._count_files:
-            if former and self._files.exists(directory / former[-1]):
-                self._files.rename(directory / former.pop(), directory / latest[0])
+        latest_files = [_count_file(assignment_count) for assignment_count in self._last_counts]
+        stale_files = [name for name in self._count_files if name not in latest_files]
+        if latest_files[0] not in self._count_files:
+            if stale_files and self._files.exists(directory / stale_files[-1]):
+                self._files.rename(directory / stale_files.pop(), directory / latest_files[0])
             else:
-                self._files.open(directory / latest[0]).close()
-        self._count_files = former + latest
-        for name in former:
+                self._files.open(directory / latest_files[0]).close()
+        self._count_files = stale_files + latest_files
+        for name in stale_files:
             if self._files.exists(directory / name):
                 self._files.remove(directory / name)
-        self._count_files = latest
+        self._count_files = latest_files
 
     def _try_to_forget(self) -> None:
         try:
@@ -167,7 +170,7 @@ class FollowedHistory:
     def adopt(self, history_id: UUID) -> None:
         """Follow this history. It must assign all partitions in the directory to this broker. If
         the file cannot be written, the next call tries again."""
-        if history_id == self._mixed_id:
+        if history_id == self._rolled_back_id:
             return
         self._adopted_id = history_id
         if self._id == history_id and not self._has_write_failed:
@@ -220,7 +223,9 @@ class Strays:
                 paths=self._directory / f"*{STRAY_SUFFIX}",
             )
 
-    def keep_start(self, source: Path, partition: TopicPartition, log_start_offset: Offset) -> str:
+    def save_log_start_offset(
+        self, source: Path, partition: TopicPartition, log_start_offset: Offset
+    ) -> str:
         """Durably write the log start offset into a directory that is about to become a stray, so
         that nobody restores its deleted records.
 

@@ -90,7 +90,7 @@ def _check_isr(world: "BrokersWorld", batch: _Batch, last_offset: Offset) -> Non
         if broker.replicas is None or broker.has_lost or broker.is_damaged:
             continue  # It is down, or may have lost the records after it had fetched them.
         replica = broker.replicas.partition(*name)
-        if replica is None or not replica.usable or replica.topic_id != topic.topic_id:
+        if replica is None or not replica.is_usable or replica.topic_id != topic.topic_id:
             continue
         if not _has_record(replica, batch.leader, last_offset):
             why = (

@@ -67,8 +67,8 @@ class FlushClaims:
                 (Log, "flush", self._claiming(Log.flush)),
                 (Log, "flushed_offset", property(self._claiming(flushed_offset))),
                 _after(CheckpointFiles, "note_recovery_point", self._on_recovery_point),
-                _after(LogDirectory, "note_flushed", self._on_noted),
-                _after(Partition, "_carry_out", self._on_leader_step),
+                _after(LogDirectory, "record_flushed", self._on_noted),
+                _after(Partition, "_apply_step", self._on_leader_step),
                 (controllers, "on_joined", self._on_joined),
             ]
         )
@@ -121,7 +121,7 @@ class FlushClaims:
     ) -> None:
         log = stored.log
         checks: list[Check] = [self._check_records, self._check_indexes]
-        if stored.producers.has_state and directory.is_noted(name, log):
+        if stored.producers.has_state and directory.is_recorded_as_flushed(name, log):
             checks.append(check_producers)
         self._check(log, "is noted as flushed", log.end_offset, *checks)
 

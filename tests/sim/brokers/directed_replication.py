@@ -116,7 +116,7 @@ class LongerStaleLog(_OnePartition):
             leader_epoch=Epoch(0),
             timestamp_ms=leader.clock.wall_ms(),
         )
-        _replica_of(leader).append_as_leader(memoryview(bytearray(tail)), needs_in_sync=False)
+        _replica_of(leader).append_as_leader(memoryview(bytearray(tail)), requires_min_isr=False)
         await self._end(leader)
         await self._next_leader()
         await self._write()

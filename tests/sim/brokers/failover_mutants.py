@@ -78,7 +78,7 @@ def _only_own_leases(self: FailureDetector, process: Any) -> int:
     return process.lease_end_ms or 0
 
 
-def _as_acks_all(self: Partition, batch: memoryview, needs_in_sync: bool, *more: Any) -> Any:
+def _as_acks_all(self: Partition, batch: memoryview, requires_min_isr: bool, *more: Any) -> Any:
     return _append_as_leader(self, batch, not self._context.in_session(), *more)
 
 

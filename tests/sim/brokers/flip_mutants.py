@@ -102,7 +102,7 @@ MUTANTS = (
     Mutant(
         "damaged replica is elected",
         "a replica with a damaged abort marker leads, although others are complete",
-        _patches((log_directory, "_loss_of", _only_certain_losses)),
+        _patches((log_directory, "_loss_mark_of", _only_certain_losses)),
         "all killed/leader/middle payload",
     ),
     Mutant(

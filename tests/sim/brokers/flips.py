@@ -330,8 +330,8 @@ class Flip(Scenario):
             producer_epoch=-1 if is_plain else 0,
             base_sequence=-1 if sequence is None else sequence,
         )
-        verified_at = producer_state.last_end(leader.producers.table, PRODUCER_ID)
-        appended = leader.append_as_leader(memoryview(bytearray(batch)), True, verified_at)
+        verification_guard = producer_state.last_marker_offset(leader.producers.table, PRODUCER_ID)
+        appended = leader.append_as_leader(memoryview(bytearray(batch)), True, verification_guard)
         await self._until("the commit", lambda: leader.high_watermark >= appended.end_offset)
         self.acknowledged.update(enumerate(values, appended.base_offset))
         return appended.base_offset

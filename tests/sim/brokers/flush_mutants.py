@@ -16,9 +16,9 @@ async def _despite_appends(partition: Partition, log_directory: LogDirectory) ->
     log = partition.log
     changes, _ = log.version
     durable = await _checkpoint(partition, log_directory)
-    if partition.usable and log.version[0] == changes:
+    if partition.is_usable and log.version[0] == changes:
         stored = OpenedPartition(partition.topic_id, log, partition.producers)
-        log_directory.note_flushed(partition.name, stored)
+        log_directory.record_flushed(partition.name, stored)
     return durable
 
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from broker.replica.disk.log_directory import PARTITION_METADATA, _metadata
+from broker.replica.disk.log_directory import PARTITION_METADATA, _encode_partition_metadata
 from broker.replica.disk.marks import recreated_topic_ids
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
@@ -149,7 +149,7 @@ class Ledgers:
         """The replica on this broker, if that runs and has given it a role."""
         broker = self.world.brokers.get(node_id)
         found = broker.replicas.partition(*place.name) if broker and broker.replicas else None
-        return found if found and found.usable and found.topic_id == place.topic_id else None
+        return found if found and found.is_usable and found.topic_id == place.topic_id else None
 
     def leader(self, place: Place) -> tuple[NodeId, Partition] | None:
         """The latest replica that acts as the leader, whatever the controllers think by now."""
@@ -406,7 +406,9 @@ def _stored(disk: SimFiles, place: Place) -> EpochChain:
     """The log that a start would find on this disk. It is opened in a copy."""
     directory = DATA / str(place.name)
     files = {path: data for path, data in disk.snapshot().items() if path.parent == directory}
-    is_of_topic = files.get(directory / PARTITION_METADATA) == _metadata(place.name, place.topic_id)
+    is_of_topic = files.get(directory / PARTITION_METADATA) == _encode_partition_metadata(
+        place.name, place.topic_id
+    )
     if not is_of_topic and place.topic_id not in recreated_topic_ids([path.name for path in files]):
         return EpochChain()
     copied = SimFiles()

@@ -23,7 +23,7 @@ from klamm.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch
 
 _add = Changes.add
-_end_clean_shutdown = LastUse.end_clean_shutdown
+_end_clean_shutdown = LastUse.remove_clean_shutdown_marker
 _load = LastUse.load
 _history_id = brokers._history_id
 _bump_epochs = epoch_bump.bump_epochs
@@ -68,7 +68,7 @@ def _trusting_without_epoch(self: LastUse, *args: Any, **more: Any) -> None:
 
 def _start_deletes_the_epoch() -> list[Patch]:
     return [
-        (LastUse, "end_clean_shutdown", _deleting_the_epoch),
+        (LastUse, "remove_clean_shutdown_marker", _deleting_the_epoch),
         (LastUse, "load", _trusting_without_epoch),
     ]
 
@@ -136,7 +136,7 @@ MUTANTS = (
     Mutant(
         "unreadable replica is never copied",
         "a replica without a topic id stays offline although another one leads",
-        _patch(directory_state, "_can_copy", _returning(False)),
+        _patch(directory_state, "_can_replace_with_empty_log", _returning(False)),
         NEW_DISKS,
     ),
     Mutant(

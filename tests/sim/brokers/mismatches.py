@@ -325,7 +325,7 @@ class Mismatches(Scenario):
         """A broker's replica, if it has its role in the present leader epoch."""
         replicas = self.world.brokers[node_id].replicas
         found = None if replicas is None else replicas.partition(*place.name)
-        if found is None or found.topic_id != place.topic.topic_id or not found.usable:
+        if found is None or found.topic_id != place.topic.topic_id or not found.is_usable:
             return None
         return found if found.leader_epoch == place.row.leader_epoch else None
 

@@ -99,9 +99,13 @@ def _forgotten(known: Transaction, new_id: int, now_ms: int) -> Transaction:
 
 
 def _at_once(
-    self: GroupPartition, group_id: str, producer: ProducerEpoch, offsets: Any, verified_at: Any
+    self: GroupPartition,
+    group_id: str,
+    producer: ProducerEpoch,
+    offsets: Any,
+    verification_guard: Any,
 ) -> Any:
-    answer = _commit(self, group_id, producer, offsets, verified_at)
+    answer = _commit(self, group_id, producer, offsets, verification_guard)
     self.entry(group_id).offsets.update(offsets)
     return answer
 
@@ -275,7 +279,7 @@ MUTANTS = (
     Mutant(
         "followers ignore markers",
         "followers do not know how transactions have ended",
-        _patch(ProducerStateManager, "take", _without_markers),
+        _patch(ProducerStateManager, "apply_batch", _without_markers),
     ),
     *share_mutants.MUTANTS,
     *failover_mutants.MUTANTS,

@@ -261,7 +261,7 @@ class Outlets(Disks):
                     timestamp_ms=victim.clock.wall_ms(),
                 )
                 with suppress(ApiError):
-                    partition.append_as_leader(memoryview(bytearray(batch)), needs_in_sync=False)
+                    partition.append_as_leader(memoryview(bytearray(batch)), requires_min_isr=False)
                     partition.log.flush()
         victim.end()
         self.world.go_on(self._black_out_within(4.0))

@@ -102,7 +102,7 @@ MUTANTS = (
     Mutant(
         "ends are not reported after a start",
         "a person's election takes the shorter log, although both brokers run",
-        _patch(ReplicaManager, "_report_ends", lambda _: ()),
+        _patch(ReplicaManager, "_report_log_ends", lambda _: ()),
         "unclean election",
     ),
     Mutant(

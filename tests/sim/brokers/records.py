@@ -189,7 +189,7 @@ class Records(Scenario):
         for broker in self.world.brokers.values():
             for index in range(PARTITIONS):
                 found = broker.replicas and broker.replicas.partition(LOG, index)
-                if found and found.usable:
+                if found and found.is_usable:
                     self._check_replica(broker, index, found)
 
     def _check_sender(self, sender: NodeId) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 from broker.api import list_offsets, produce
 from broker.replica import follower, leader, producer_state, refused_batches
-from broker.replica.context import Appended, PartitionFetchParams, PartitionFetchResult
+from broker.replica.context import AppendInfo, PartitionFetchParams, PartitionFetchResult
 from broker.replica.follower import FollowerState
 from broker.replica.leader import AdvanceHighWatermark, LeaderState, Step
 from broker.replica.manager import ReplicaManager
@@ -21,8 +21,8 @@ from klamm.metadata.image import PartitionImage
 from klamm.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch
 
-_advanced = leader._advanced
-_propose = leader._propose
+_advanced = leader._maybe_advance_high_watermark
+_propose = leader._propose_isr
 _rules_of = partition_leaders.rules_of
 _change_to = partition_leaders.change_to
 _report = losses.report
@@ -32,7 +32,7 @@ _end_of_epoch = Partition.end_of_epoch
 _acknowledge_again = Partition._acknowledge_duplicate
 
 
-def _all_but_the_slowest(state: LeaderState, now_ms: int, active: leader.Active) -> Step:
+def _all_but_the_slowest(state: LeaderState, now_ms: int, active: leader.ActiveBrokers) -> Step:
     epoch_state = state.epoch_state
     if len(epoch_state.isr) < epoch_state.min_insync:
         return state, ()
@@ -47,14 +47,16 @@ def _all_but_the_slowest(state: LeaderState, now_ms: int, active: leader.Active)
     return replace(state, high_watermark=least), (AdvanceHighWatermark(least),)
 
 
-def _shrunk_at_once(state: LeaderState, isr_: tuple[NodeId, ...], active: leader.Active) -> Step:
+def _shrunk_at_once(
+    state: LeaderState, isr_: tuple[NodeId, ...], active: leader.ActiveBrokers
+) -> Step:
     state, effects = _propose(state, isr_, active)
     state = replace(state, epoch_state=replace(state.epoch_state, maximal_isr=frozenset(isr_)))
-    state, advanced = leader._advanced(state, 0, active)
+    state, advanced = leader._maybe_advance_high_watermark(state, 0, active)
     return state, effects + advanced
 
 
-def _alone(state: LeaderState, now_ms: int, active: leader.Active) -> Step:
+def _alone(state: LeaderState, now_ms: int, active: leader.ActiveBrokers) -> Step:
     whole = replace(state, epoch_state=replace(state.epoch_state, min_insync=1))
     after, effects = _advanced(whole, now_ms, active)
     return replace(after, epoch_state=state.epoch_state), effects
@@ -140,7 +142,7 @@ def _anybody(partition: PartitionImage, may_lead: election.MayLead) -> NodeId:
     return next((replica for replica in partition.replicas if may_lead(replica)), NO_NODE)
 
 
-def _one_offset_too_few(self: Partition, duplicate: producer_state.Duplicate) -> Appended:
+def _one_offset_too_few(self: Partition, duplicate: producer_state.Duplicate) -> AppendInfo:
     last_offset = Offset(duplicate.last_offset - 1)
     return _acknowledge_again(self, replace(duplicate, last_offset=last_offset))
 
@@ -198,19 +200,19 @@ MUTANTS = (
     Mutant(
         "slowest replica is ignored",
         "the high watermark does not wait for the slowest replica in the ISR",
-        _patch(leader, "_advanced", _all_but_the_slowest),
+        _patch(leader, "_maybe_advance_high_watermark", _all_but_the_slowest),
         RECORDS,
     ),
     Mutant(
         "smaller ISR before the decision",
         "a smaller ISR counts before the controllers have accepted it",
-        _patch(leader, "_propose", _shrunk_at_once),
+        _patch(leader, "_propose_isr", _shrunk_at_once),
         RECORDS,
     ),
     Mutant(
         "commits below min.insync.replicas",
         "the high watermark advances although too few replicas are in sync",
-        _patch(leader, "_advanced", _alone),
+        _patch(leader, "_maybe_advance_high_watermark", _alone),
         RECORDS,
     ),
     Mutant(

@@ -13,7 +13,7 @@ def _caught_up_within_a_quarter(
     state: leader.LeaderState, follower: leader.Follower, now_ms: int
 ) -> bool:
     at_end = follower.end_offset == state.end_offset
-    return at_end or now_ms - follower.caught_up_ms <= state.epoch_state.lag_time_max_ms // 4
+    return at_end or now_ms - follower.last_caught_up_ms <= state.epoch_state.lag_time_max_ms // 4
 
 
 MUTANTS = (

@@ -7,7 +7,7 @@ from typing import Any
 from broker.replica import loss_verdict
 from broker.replica.context import ReplicaContext
 from broker.replica.disk_watch import DiskWatch
-from broker.replica.loss_verdict import Evidence, Leader, LossVerdict, Standing
+from broker.replica.loss_verdict import Evidence, Leadership, LossVerdict, ReplicaStatus
 from broker.replica.partition import Partition
 from broker.replica.prefetch_pool import Lane, PrefetchPool
 from controller.plan import partition_leaders
@@ -18,7 +18,7 @@ from tests.sim.planting import Mutant, Patch
 SICK = "sick disks"
 
 _load = PrefetchPool.load
-_is_due = loss_verdict._is_due
+_is_due = loss_verdict._should_report
 _change_to = partition_leaders.change_to
 _report_loss = ReplicaContext.report_loss
 
@@ -35,8 +35,8 @@ async def _no_error(self: DiskWatch) -> None:
     return None
 
 
-def _only_of_leaders(verdict: LossVerdict, evidence: Evidence, standing: Standing) -> bool:
-    if verdict is LossVerdict.UNUSABLE and standing.leader is not Leader.THIS:
+def _only_of_leaders(verdict: LossVerdict, evidence: Evidence, standing: ReplicaStatus) -> bool:
+    if verdict is LossVerdict.UNUSABLE and standing.leader is not Leadership.THIS:
         return False
     return _is_due(verdict, evidence, standing)
 
@@ -46,7 +46,7 @@ def _in_the_same_epoch(partition: Any, update: partition_leaders.Update, *more: 
 
 
 def _not_of_disks(
-    self: ReplicaContext, name: Any, topic_id: Any, evidence: Evidence, standing: Standing
+    self: ReplicaContext, name: Any, topic_id: Any, evidence: Evidence, standing: ReplicaStatus
 ) -> None:
     if not evidence.has_disk_failed:
         _report_loss(self, name, topic_id, evidence, standing)
@@ -86,7 +86,7 @@ MUTANTS = (
     Mutant(
         "a failed follower stays in the ISR",
         "only a leader reports that its log has failed",
-        _patch(loss_verdict, "_is_due", _only_of_leaders),
+        _patch(loss_verdict, "_should_report", _only_of_leaders),
         SICK,
     ),
     Mutant(

@@ -21,7 +21,10 @@ def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]
 
 
 def _as_if_not_restarted(
-    state: leader.LeaderState, fetch: leader.FollowerFetch, now_ms: int, active: leader.Active
+    state: leader.LeaderState,
+    fetch: leader.FollowerFetch,
+    now_ms: int,
+    active: leader.ActiveBrokers,
 ) -> leader.Step:
     followers = tuple(
         replace(follower, broker_epoch=max(follower.broker_epoch, fetch.broker_epoch))
@@ -33,7 +36,7 @@ def _as_if_not_restarted(
 
 
 def _unfollow_only(self: FetchPlan, key: PartitionKey, now_ms: int) -> None:
-    with patched([(FetchPlan, "_release", lambda *_: None)]):
+    with patched([(FetchPlan, "_unthrottle", lambda *_: None)]):
         _unfollow(self, key, now_ms)
 
 

@@ -13,7 +13,7 @@ from broker.long_work import LongWork
 from broker.replica.context import PartitionFetchParams
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
-from broker.replica.producer_state import ProducerEpoch, last_end
+from broker.replica.producer_state import ProducerEpoch, last_marker_offset
 from broker.transactions.marker_log import MarkerLog
 from broker.transactions.verification import Verified
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId, TopicPartition
@@ -112,7 +112,9 @@ class Broker:
     async def verify(
         self, _: str, producer: ProducerEpoch, names: Iterable[TopicPartition], *, adds: bool
     ) -> Verified:
-        return dict.fromkeys(names, last_end(self.partition.producers.table, producer.producer_id))
+        return dict.fromkeys(
+            names, last_marker_offset(self.partition.producers.table, producer.producer_id)
+        )
 
     async def ask(self, key: ApiKey, version: int, request: object) -> Any:
         services: Any = self

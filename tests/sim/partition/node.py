@@ -154,7 +154,7 @@ class Node:
 
     def compact(self, steps: int = PASS_STEPS_MAX) -> None:
         """Go on with the present pass, or begin one, for some steps of the event loop."""
-        if self.replica is None or not self.replica.usable:
+        if self.replica is None or not self.replica.is_usable:
             return
         if self._compacting is None:
             if not self.settings.has_policy("compact"):

@@ -11,8 +11,8 @@ from typing import Concatenate, Literal, ParamSpec
 from unittest import mock
 
 from broker.replica import admission, task_failures
-from broker.replica.context import Appended
-from broker.replica.producer_state import Marker, last_end
+from broker.replica.context import AppendInfo
+from broker.replica.producer_state import Marker, last_marker_offset
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset
 from klamm.storage.record_batch import build_batch
@@ -81,7 +81,9 @@ class World:
         cluster = self.cluster
         cluster.note_committed()
         for node in cluster.nodes.values():
-            assert node.replica is None or node.replica.offline is None, node.partition.offline
+            assert node.replica is None or node.replica.offline_reason is None, (
+                node.partition.offline_reason
+            )
             assert node.replica is None or node.replica.log.damaged_from is None
         for node_id in cluster.image.isr:
             partition = cluster.nodes[node_id].partition
@@ -184,15 +186,15 @@ class World:
             return last.producer_epoch + 1, 0
         return last.producer_epoch, last.sequence + 1
 
-    def _send(self, batch: bytes, producer: int) -> Appended | None:
+    def _send(self, batch: bytes, producer: int) -> AppendInfo | None:
         partition = self.cluster.leader.partition
         view = memoryview(bytearray(batch))
         try:
             view = admission.prepare(
                 view, partition.config, self.clock.wall_ms(), trusts_max_timestamp=False
             )
-            verified_at = last_end(partition.producers.table, producer)
-            return partition.append_as_leader(view, False, verified_at)
+            verification_guard = last_marker_offset(partition.producers.table, producer)
+            return partition.append_as_leader(view, False, verification_guard)
         except ApiError as error:
             if error.code not in REFUSALS:
                 raise
@@ -251,7 +253,7 @@ class World:
 
     @property
     def _knows_high_watermark(self) -> bool:
-        state = self.cluster.leader.partition.leading()
+        state = self.cluster.leader.partition.require_leader()
         return state.high_watermark >= state.epoch_state.epoch_start_offset
 
     @step

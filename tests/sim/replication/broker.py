@@ -11,8 +11,8 @@ from uuid import UUID
 from broker.replica import follower, leader, loss_verdict
 from broker.replica.directory_state import State
 from broker.replica.follower import FollowerState, PartitionResponse
-from broker.replica.leader import Active, LeaderState
-from broker.replica.loss_verdict import Evidence, LossVerdict, Saved, Standing
+from broker.replica.leader import ActiveBrokers, LeaderState
+from broker.replica.loss_verdict import Evidence, LossVerdict, ReplicaStatus, SavedLogState
 from controller.plan.losses import LostReplica, ReportedEnd
 from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, TopicId
 from klamm.metadata.records import LogEnd, PartitionImage
@@ -107,7 +107,7 @@ def start(me: NodeId, broker_epoch: Offset, disk: Disk, image: PartitionImage | 
         State.ABSENT if disk.log is None else State.LOADED,
         is_checked=False,
         end_offset=disk.end_offset,
-        saved=None if saved is None else Saved(saved),
+        saved=None if saved is None else SavedLogState(saved),
         is_loss_accepted=image.awaits_unclean_election,
         is_disk_new=not disk.has_checkpoint,
         has_lost_power=process.has_lost_power,
@@ -115,13 +115,13 @@ def start(me: NodeId, broker_epoch: Offset, disk: Disk, image: PartitionImage | 
     )
     process.was_damaged = loss_verdict.judge(evidence) is LossVerdict.DAMAGED
     active = image.replicas if disk.active_brokers is None else disk.active_brokers
-    active_before = tuple(replica for replica in image.replicas if replica in active)
-    standing = Standing.of(image, me)._replace(active_before=active_before)
+    previously_active = tuple(replica for replica in image.replicas if replica in active)
+    standing = ReplicaStatus.of(image, me)._replace(previously_active=previously_active)
     _report_loss(process, evidence, standing)
     return process
 
 
-def _report_loss(process: Process, evidence: Evidence, standing: Standing) -> None:
+def _report_loss(process: Process, evidence: Evidence, standing: ReplicaStatus) -> None:
     report = loss_verdict.report_for(evidence, standing)
     if report is not None:
         process.send(LostReplica(TOPIC, 0, None, report.perhaps, report.power_failure))
@@ -138,16 +138,16 @@ def fail_log(process: Process) -> None:
 
 def _report_failed_log(process: Process) -> None:
     assert process.image is not None, "it has a replica"
-    standing = Standing.of(process.image, process.me)
+    standing = ReplicaStatus.of(process.image, process.me)
     standing = standing._replace(may_join=process.has_failed_in_this_epoch)
     _report_loss(process, _evidence(process), standing)
 
 
-def fail_disk(process: Process, active: Active) -> None:
+def fail_disk(process: Process, active: ActiveBrokers) -> None:
     """As `ReplicaManager.abandon`, long after the last broker was fenced."""
     assert process.image is not None, "it has a replica"
     ran = tuple(replica for replica in process.image.replicas if replica in active)
-    standing = Standing.of(process.image, process.me)._replace(active_before=ran)
+    standing = ReplicaStatus.of(process.image, process.me)._replace(previously_active=ran)
     _report_loss(process, _evidence(process)._replace(has_disk_failed=True), standing)
 
 
@@ -167,7 +167,11 @@ def checkpoint(process: Process, disk: Disk) -> None:
 
 
 def publish(
-    process: Process, disk: Disk, image: PartitionImage | None, active: Active, min_insync: int
+    process: Process,
+    disk: Disk,
+    image: PartitionImage | None,
+    active: ActiveBrokers,
+    min_insync: int,
 ) -> None:
     """Apply the metadata to a running broker."""
     has_become_active = process.me in active and not process.is_active
@@ -210,7 +214,7 @@ def _forget_former_losses(process: Process) -> None:
 
 
 def _give_role(
-    process: Process, disk: Disk, image: PartitionImage, active: Active, min_insync: int
+    process: Process, disk: Disk, image: PartitionImage, active: ActiveBrokers, min_insync: int
 ) -> None:
     is_same_epoch = process.image is not None and process.image.leader_epoch == image.leader_epoch
     was_offline = process.image is None or process.image.leader == NO_NODE
@@ -237,7 +241,7 @@ def _give_role(
         flush_when_elected(disk)
     _forget_former_losses(process)
     process.take(
-        leader.lead(
+        leader.become_leader(
             image,
             me=process.me,
             end_offset=disk.end_offset,
@@ -245,7 +249,7 @@ def _give_role(
             min_insync=min_insync,
             lag_time_max_ms=LAG_TIME_MAX_MS,
             now_ms=NOW_MS,
-            active=active,
+            active_brokers=active,
         )
     )
 
@@ -277,7 +281,9 @@ def _report_end(process: Process, disk: Disk, image: PartitionImage) -> None:
     process.send(ReportedEnd(TOPIC, 0, image.leader_epoch, end))
 
 
-def fetch(process: Process, disk: Disk, leading: Process, leaders_log: Log, active: Active) -> None:
+def fetch(
+    process: Process, disk: Disk, leading: Process, leaders_log: Log, active: ActiveBrokers
+) -> None:
     """A follower fetches once, and applies the response: the records of one leader epoch."""
     assert process.following is not None, "it follows"
     assert leading.leading is not None, "it leads"

@@ -129,7 +129,7 @@ class _Describer:
             (
                 self._is_present(follower.broker_id, follower.broker_epoch),
                 (follower.end_offset, follower.leader_end_at_fetch),
-                (follower.caught_up_ms, follower.fetched_ms),
+                (follower.last_caught_up_ms, follower.last_fetch_ms),
                 (follower.backlog_end, follower.flushed_offset >= follower.backlog_end),
             )
             for follower in state.followers

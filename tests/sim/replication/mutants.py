@@ -26,7 +26,7 @@ from tests.sim.replication.broker import Disk, Process
 from tests.sim.replication.histories import ONE, THREE, TWO
 from tests.sim.replication.world import BROKERS, Settings
 
-_advanced = leader._advanced
+_advanced = leader._maybe_advance_high_watermark
 _check_members = isr._check_members
 _resign = leader.resign
 _elect = election.elect
@@ -234,7 +234,7 @@ PLANTED = (
             "the high watermark ignores a proposed member",
             "the member joins the ISR without the records that were committed meanwhile (KIP-497)",
             leader,
-            "_advanced",
+            "_maybe_advance_high_watermark",
             _without_proposed_members,
         ),
         Promise.JOINING,

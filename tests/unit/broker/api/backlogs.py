@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from broker.replica.producer_state import Marker, last_end
+from broker.replica.producer_state import Marker, last_marker_offset
 from klamm.metadata.records import ConfigRecord, ResourceType
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.share_fetch import FetchPartition, FetchTopic
@@ -100,8 +100,8 @@ async def _store(client: _Client, records: int, began_ms: int) -> None:
             producer = {"producer_id": ABORTER, "producer_epoch": number, "base_sequence": 0}
             data = batch(b"job", timestamp_ms=began_ms + number, transactional=True, **producer)
         for partition in partitions:
-            verified_at = last_end(partition.producers.table, ABORTER)
-            partition.append_from_coordinator(memoryview(bytearray(data)), verified_at)
+            verification_guard = last_marker_offset(partition.producers.table, ABORTER)
+            partition.append_from_coordinator(memoryview(bytearray(data)), verification_guard)
             if is_aborted:
                 partition.end_transaction(
                     Marker(

@@ -126,7 +126,7 @@ async def sizes_and_producers(one: OneBroker, version: int) -> None:
     partition = one.replicas.partition("t", 1)
     assert partition is not None
     partition.append_as_leader(
-        batch(b"x", b"y", producer_id=7, producer_epoch=0, base_sequence=0), needs_in_sync=False
+        batch(b"x", b"y", producer_id=7, producer_epoch=0, base_sequence=0), requires_min_isr=False
     )
     wanted = [DescribableLogDirTopic(topic="t", partitions=[1])]
     request = DescribeLogDirsRequest(topics=wanted)

@@ -197,7 +197,7 @@ async def test_the_decoded_batches_of_a_request_do_not_add_up(
 
 def test_a_response_names_a_limited_number_of_invalid_records() -> None:
     error = admission.InvalidRecordsError(tuple(range(200_000)), "has no key")
-    assert len(error.records) == admission.NAMED_MAX
+    assert len(error.records) == admission.RECORD_ERRORS_MAX
 
 
 # Regular expressions.

@@ -36,7 +36,7 @@ def led(replicas: Replicas, *isr: NodeId, **configs: str) -> None:
     replicas.publish(partition_image(replicas=isr), configs=own)
     held = replicas.partition()
     for _ in range(3):
-        held.append_as_leader(batch(b"v"), needs_in_sync=False)
+        held.append_as_leader(batch(b"v"), requires_min_isr=False)
     if TWO in isr:
         fetched(replicas, 3, 0)
 

@@ -35,7 +35,7 @@ def replicas(tmp_path: Path) -> Replicas:
     made = Replicas(tmp_path)
     made.publish(partition_image(replicas=(ME, TWO)))
     for value in (b"a", b"b", b"c"):
-        made.partition().append_as_leader(batch(value), needs_in_sync=False)
+        made.partition().append_as_leader(batch(value), requires_min_isr=False)
     fetch_from(made, 2, replica=True, last_epoch=1, wait_ms=0)
     assert made.partition().high_watermark == 2
     return made
@@ -78,7 +78,7 @@ def test_fetch_max_bytes_limits_the_response(tmp_path: Path) -> None:
     made = Replicas(tmp_path, fetch_max_bytes="1024")
     made.publish(partition_image(replicas=(ME,)))
     for _ in range(4):
-        made.partition().append_as_leader(batch(b"v" * 400), needs_in_sync=False)
+        made.partition().append_as_leader(batch(b"v" * 400), requires_min_isr=False)
     assert offsets(fetch_from(made, 0, max_bytes=1 << 30)) == [0, 1]
 
 
@@ -136,7 +136,7 @@ async def test_a_consumer_waits_for_committed_records(replicas: Replicas) -> Non
     waiting = fetch_from(replicas, 2)
     fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await waiting) == [2]
-    assert replicas.manager.purgatory.fetches == 0
+    assert replicas.manager.purgatory.fetch_count == 0
     assert replicas.partition().watchers == {}
 
 
@@ -160,7 +160,7 @@ async def test_a_fetch_that_has_waited_is_freed_without_the_garbage_collector(
 async def test_a_follower_waits_for_appended_records(replicas: Replicas) -> None:
     waiting = fetch_from(replicas, 3, replica=True, last_epoch=1)
     for value in (b"d", b"e"):
-        replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
+        replicas.partition().append_as_leader(batch(value), requires_min_isr=False)
     assert offsets(await waiting) == [3, 4], (
         "batches that are appended together must be returned together"
     )
@@ -184,7 +184,7 @@ async def test_only_committed_bytes_count_for_min_bytes(replicas: Replicas) -> N
     waiting = fetch_from(replicas, 2, min_bytes=3 * size)
     fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
     for value in (b"d", b"e"):
-        replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
+        replicas.partition().append_as_leader(batch(value), requires_min_isr=False)
         await asyncio.sleep(0)
     await asyncio.sleep(0)
     assert not waiting.done(), "records must not be returned before they are committed"
@@ -217,7 +217,7 @@ async def test_bytes_that_a_limit_has_cut_off_count_for_min_bytes(
 async def test_a_fetch_does_not_wait_in_a_closed_segment(replicas: Replicas) -> None:
     waiting = fetch_from(replicas, 1, min_bytes=10_000)
     replicas.partition().log.roll()
-    replicas.partition().append_as_leader(batch(b"d"), needs_in_sync=False)
+    replicas.partition().append_as_leader(batch(b"d"), requires_min_isr=False)
     fetch_from(replicas, 4, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await asyncio.wait_for(waiting, DEADLINE_S)) == [1, 2]
     assert offsets(fetch_from(replicas, 2, min_bytes=10_000)) == [2]
@@ -226,7 +226,7 @@ async def test_a_fetch_does_not_wait_in_a_closed_segment(replicas: Replicas) -> 
 
 async def test_a_follower_does_not_wait_at_the_end_of_a_leader_epoch(replicas: Replicas) -> None:
     replicas.publish(partition_image(leader_epoch=2, replicas=(ME, TWO)))
-    replicas.partition().append_as_leader(batch(b"d"), needs_in_sync=False)
+    replicas.partition().append_as_leader(batch(b"d"), requires_min_isr=False)
     assert offsets(fetch_from(replicas, 2, replica=True, last_epoch=1, min_bytes=2 * SIZE)) == [2]
 
 
@@ -256,20 +256,20 @@ async def test_a_fetch_of_many_partitions_waits_in_pieces(
     assert offsets(await fetch_from(replicas, 1, min_bytes=10_000, wait_ms=1)) == [1]
     purgatory = replicas.manager.purgatory
     waiting = asyncio.ensure_future(fetch_from(replicas, 2, min_bytes=2 * len(batch(b"d"))))
-    while not purgatory.fetches:
+    while not purgatory.fetch_count:
         await asyncio.sleep(0)
     await fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
-    replicas.partition().append_as_leader(batch(b"d"), needs_in_sync=False)
+    replicas.partition().append_as_leader(batch(b"d"), requires_min_isr=False)
     await asyncio.sleep(0)
     assert not waiting.done()
     await fetch_from(replicas, 4, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await waiting) == [2, 3]
     moved = asyncio.ensure_future(fetch_from(replicas, 4))
-    while not purgatory.fetches:
+    while not purgatory.fetch_count:
         await asyncio.sleep(0)
     replicas.publish(partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,)))
     assert fetched_row(await moved).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
-    assert (purgatory.fetches, purgatory.partition_count) == (0, 0)
+    assert (purgatory.fetch_count, purgatory.partition_count) == (0, 0)
     assert bool(replicas.partition().watchers) == bool(kept_rows_max)
 
 
@@ -278,7 +278,7 @@ async def test_a_cancelled_fetch_is_removed(replicas: Replicas) -> None:
     for _ in range(1_000):
         fetch_from(replicas, 2).cancel()
     await asyncio.sleep(0)
-    assert (replicas.manager.purgatory.fetches, replicas.partition().watchers) == (0, {})
+    assert (replicas.manager.purgatory.fetch_count, replicas.partition().watchers) == (0, {})
 
 
 def test_a_refused_replica_can_fetch_again_and_join_the_isr(tmp_path: Path) -> None:

@@ -73,7 +73,7 @@ def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Replicas:
         configs={"min.insync.replicas": "1"},
     )
     for index in range(PARTITIONS):
-        replicas.partition(index).append_as_leader(batch(b"old"), needs_in_sync=True)
+        replicas.partition(index).append_as_leader(batch(b"old"), requires_min_isr=True)
     return replicas
 
 
@@ -92,7 +92,7 @@ def test_a_write_does_not_wait_for_the_backlog(leader: Replicas) -> None:
     leader.publish(*images, partition_image(last, replicas=(ME, TWO), partition_epoch=9))
     follower.fetch()
     written = leader.partition(last)
-    written.append_as_leader(batch(b"new"), needs_in_sync=True)
+    written.append_as_leader(batch(b"new"), requires_min_isr=True)
     assert written.high_watermark == 1, "it waits for the follower"
     assert last in follower.fetch()
     follower.fetch()
@@ -121,6 +121,6 @@ def test_busy_partitions_that_fill_each_response_do_not_starve_others(
     room_for_two = 2 * len(batch(b"old"))
     for _ in range(3 * PARTITIONS):
         for index in range(busy_count):
-            leader.partition(index).append_as_leader(batch(b"new"), needs_in_sync=True)
+            leader.partition(index).append_as_leader(batch(b"new"), requires_min_isr=True)
         follower.fetch(room_for_two)
     assert 0 not in follower.offsets.values()

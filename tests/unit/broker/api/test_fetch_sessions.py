@@ -158,7 +158,7 @@ class LeaderWithClient:
 
     def produce(self, index: int) -> None:
         if self.leads:
-            self.replicas.partition(index).append_as_leader(batch(b"v"), needs_in_sync=False)
+            self.replicas.partition(index).append_as_leader(batch(b"v"), requires_min_isr=False)
 
     def replicate(self, index: int) -> None:
         """The follower fetches everything, which moves the high watermark."""
@@ -266,7 +266,7 @@ def test_idle_partitions_are_not_read(replicas: Replicas, monkeypatch: pytest.Mo
 
     monkeypatch.setattr(Partition, "read", reading)
     assert client.fetch() == 0
-    replicas.partition(1).append_as_leader(batch(b"v"), needs_in_sync=False)
+    replicas.partition(1).append_as_leader(batch(b"v"), requires_min_isr=False)
     client.fetch()
     assert (looked_at, client.offsets) == ([1], {0: 0, 1: 1, 2: 0})
 

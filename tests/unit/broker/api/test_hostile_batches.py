@@ -165,7 +165,7 @@ def test_invalid_records_make_searches_fail_but_not_the_partition(
     assert sent(replicas, STORED[name]()).error_code == 0
     assert looked_up(replicas, timestamp).error_code == ErrorCode.CORRUPT_MESSAGE
     partition = replicas.partition()
-    assert partition.offline is None
+    assert partition.offline_reason is None
     assert sent(replicas, batch(b"more")).base_offset == 1
     assert looked_up(replicas, LATEST).offset == 2
 
@@ -285,7 +285,7 @@ def test_a_search_in_a_highly_compressed_batch_is_done_in_steps(
     assert len(steps) == 12
     monkeypatch.setattr(timestamp_lookup, "LOOKUP_BYTES_MAX", len(many) - 1)
     assert looked_up(replicas, NOW_MS).error_code == ErrorCode.CORRUPT_MESSAGE
-    assert replicas.partition().offline is None
+    assert replicas.partition().offline_reason is None
 
 
 @pytest.mark.parametrize("codec", [5, 6, 7])

@@ -34,7 +34,7 @@ def replicas(tmp_path: Path) -> Replicas:
         for time_ms in times:
             partition = made.manager.partition(TOPIC, 0)
             assert partition is not None
-            partition.append_as_leader(batch(b"x", timestamp_ms=time_ms), needs_in_sync=True)
+            partition.append_as_leader(batch(b"x", timestamp_ms=time_ms), requires_min_isr=True)
     return made
 
 
@@ -101,7 +101,7 @@ def test_a_new_leader_refuses_until_its_high_watermark_is_valid(replicas: Replic
     partition = replicas.partition()
     two = (ME, TWO)
     replicas.publish(partition_image(leader_epoch=4, partition_epoch=4, replicas=two))
-    partition.append_as_leader(batch(b"y", timestamp_ms=400), needs_in_sync=False)
+    partition.append_as_leader(batch(b"y", timestamp_ms=400), requires_min_isr=False)
     replicas.publish(partition_image(leader_epoch=5, partition_epoch=5, replicas=two))
     assert find(replicas, -1).error_code == ErrorCode.OFFSET_NOT_AVAILABLE
     assert find(replicas, -1, version=4).error_code == ErrorCode.LEADER_NOT_AVAILABLE
@@ -112,7 +112,7 @@ def test_uncommitted_offsets_are_not_returned(replicas: Replicas) -> None:
     two = (ME, TWO)
     replicas.publish(partition_image(leader_epoch=4, partition_epoch=4, replicas=two))
     partition = replicas.partition()
-    partition.append_as_leader(batch(b"y", timestamp_ms=999), needs_in_sync=False)
+    partition.append_as_leader(batch(b"y", timestamp_ms=999), requires_min_isr=False)
     assert find(replicas, 500).offset == -1
     assert find(replicas, -1).offset == 3
 

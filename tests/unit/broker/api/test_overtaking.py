@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from broker.replica.follower import PartitionResponse
-from broker.replica.refused_batches import GIVEN_UP_MS
+from broker.replica.refused_batches import GIVE_UP_AFTER_MS
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset, TopicId
 from klamm.storage.record_batch import assign_offsets
@@ -81,7 +81,7 @@ async def test_a_producer_that_gives_up_the_first_batch_can_go_on(tmp_path: Path
     produce(replicas, 0)
     lead(replicas)
     assert produce(replicas, 1) == WAIT
-    replicas.clock.now_ms += GIVEN_UP_MS
+    replicas.clock.now_ms += GIVE_UP_AFTER_MS
     assert produce(replicas, 1) == ErrorCode.NONE
 
 

@@ -247,7 +247,7 @@ async def fetch_many(
 
 
 def loads(replicas: Replicas) -> int:
-    return len(replicas.manager._context.prefetch_pool._background)
+    return len(replicas.manager._context.prefetch_pool._background_loads)
 
 
 async def test_fetches_begin_only_the_loads_that_fit_in_whichever_order_they_ask(

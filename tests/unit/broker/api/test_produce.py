@@ -77,7 +77,7 @@ async def test_acks_all_waits_for_the_isr(replicas: Replicas) -> None:
     assert not waiting.done()
     await follow_until(replicas, THREE, 1)
     assert row(await waiting).base_offset == 0
-    assert replicas.manager.purgatory.produces == 0
+    assert replicas.manager.purgatory.produce_count == 0
 
 
 async def follow_until(replicas: Replicas, broker: NodeId, offset: int) -> None:
@@ -85,7 +85,7 @@ async def follow_until(replicas: Replicas, broker: NodeId, offset: int) -> None:
     if asyncio.isfuture(parked):
         parked.cancel()
         await asyncio.sleep(0)
-    assert replicas.manager.purgatory.fetches == 0
+    assert replicas.manager.purgatory.fetch_count == 0
 
 
 async def test_acks_all_times_out(replicas: Replicas) -> None:

@@ -17,7 +17,7 @@ from broker.fetch import caches
 from broker.replica import purgatory
 from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
-from broker.replica.producer_state import Marker, last_end
+from broker.replica.producer_state import Marker, last_marker_offset
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset, TopicId
 from klamm.protocol.api import ApiKey
@@ -87,7 +87,7 @@ class Broker(Replicas):
     def append(self, index: int, *, in_transaction: bool = False) -> None:
         partition = self.partition(index)
         if not in_transaction:
-            partition.append_as_leader(batch(b"v"), needs_in_sync=False)
+            partition.append_as_leader(batch(b"v"), requires_min_isr=False)
             return
         records = build_batch(
             [NewRecord(key=None, value=b"v")],
@@ -99,7 +99,7 @@ class Broker(Replicas):
             producer_epoch=0,
         )
         partition.append_from_coordinator(
-            memoryview(bytearray(records)), last_end(partition.producers.table, 7)
+            memoryview(bytearray(records)), last_marker_offset(partition.producers.table, 7)
         )
 
     def end_transaction(self, index: int, *, is_commit: bool) -> None:
@@ -153,7 +153,7 @@ def change_something(broker: Broker, rng: Random) -> None:
     elif chance < 0.105:  # Another topic of the same name.
         broker.topic_id = TopicId(UUID(int=rng.getrandbits(128)))
         broker.publish(*broker.leaders, topic_id=broker.topic_id)
-    elif partition is None or partition.leader is None or partition.offline:
+    elif partition is None or partition.leader is None or partition.offline_reason:
         return
     elif chance < 0.11:
         partition.take_offline("its disk has failed")

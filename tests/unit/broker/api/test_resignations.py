@@ -92,6 +92,6 @@ async def test_it_stays_with_records_of_an_earlier_epoch_that_are_not_committed(
     replicas: Replicas,
 ) -> None:
     """The log does not say whether their leader has acknowledged them with acks=1."""
-    replicas.partition().append_as_leader(batch(b"a"), needs_in_sync=True)
+    replicas.partition().append_as_leader(batch(b"a"), requires_min_isr=True)
     replicas.publish(partition_image(leader_epoch=2, partition_epoch=2))
     assert not await has_resigned_after(replicas, SILENCE_MS)

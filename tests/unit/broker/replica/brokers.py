@@ -43,7 +43,7 @@ NOW_MS = 1_000_000
 
 def append(replicas: Replicas, *values: bytes, **producer: int) -> None:
     for value in values:
-        replicas.partition().append_as_leader(batch(value, **producer), needs_in_sync=False)
+        replicas.partition().append_as_leader(batch(value, **producer), requires_min_isr=False)
 
 
 def directories(replicas: Replicas) -> list[str]:
@@ -68,7 +68,7 @@ def response_to_fetch(
     """Let a leader respond to a follower's next fetch. Returns the arguments for the follower's
     `on_fetch_response`."""
     position = follower.fetch_position()
-    assert position is not None, f"broker {broker_id} does not fetch: {follower.offline}"
+    assert position is not None, f"broker {broker_id} does not fetch: {follower.offline_reason}"
     row = PartitionFetchParams(
         fetch_offset=position.fetch_offset,
         max_bytes=max_bytes,
@@ -205,7 +205,7 @@ def led_image(
 def epoch_state(
     isr: tuple[int, ...] = (1, 2, 3), end: int = 10, high_watermark: int = 10, min_insync: int = 2
 ) -> LeaderState:
-    state, _ = leader.lead(
+    state, _ = leader.become_leader(
         led_image(isr),
         me=ME,
         end_offset=Offset(end),
@@ -213,6 +213,6 @@ def epoch_state(
         min_insync=min_insync,
         lag_time_max_ms=LAG_MS,
         now_ms=NOW_MS,
-        active=ACTIVE,
+        active_brokers=ACTIVE,
     )
     return state

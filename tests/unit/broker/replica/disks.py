@@ -49,7 +49,7 @@ async def serving() -> tuple[SimFiles, Replicas]:
     replicas.publish(partition_image(isr=(ME,)))
     await save_checkpoints(replicas)
     for value in (b"1", b"2"):
-        replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
+        replicas.partition().append_as_leader(batch(value), requires_min_isr=False)
     replicas.partition().log.flush()
     return files, replicas
 
@@ -61,9 +61,9 @@ def replicas_on(tmp_path: Path, files: SimFiles) -> Replicas:
 
 def refused(partition: Partition) -> None:
     with pytest.raises(ApiError) as caught:
-        partition.append_as_leader(batch(b"too much"), needs_in_sync=False)
+        partition.append_as_leader(batch(b"too much"), requires_min_isr=False)
     assert caught.value.code is ErrorCode.KAFKA_STORAGE_ERROR
-    assert partition.offline is None
+    assert partition.offline_reason is None
 
 
 class CompactedPartition:
@@ -82,7 +82,7 @@ class CompactedPartition:
 
     def produce(self, rng: Random, batches: int) -> None:
         for _ in range(batches):
-            self.partition.append_as_leader(keyed(rng), needs_in_sync=False)
+            self.partition.append_as_leader(keyed(rng), requires_min_isr=False)
 
     async def compact(self) -> None:
         await self.compaction.compact(self.partition)

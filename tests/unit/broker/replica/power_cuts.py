@@ -64,7 +64,7 @@ class Broker:
             self._count += 1
             key = b"%d" % (self._count % keys)
             self._written[key] = self._count
-            self.partition.append_as_leader(batch_of(key, self._count), needs_in_sync=False)
+            self.partition.append_as_leader(batch_of(key, self._count), requires_min_isr=False)
 
     def flush(self) -> None:
         self.partition.log.flush()

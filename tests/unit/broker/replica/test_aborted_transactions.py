@@ -63,8 +63,8 @@ def test_no_piece_of_a_snapshot_grows_with_the_number_of_transactions() -> None:
 def test_the_pieces_make_up_one_json_array(
     log: Log, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(aborted_transactions, "ENCODE_TRANSACTIONS", 2)
-    monkeypatch.setattr(aborted_transactions, "DECODE_BYTES", 30)
+    monkeypatch.setattr(aborted_transactions, "ENCODE_CHUNK_TRANSACTIONS", 2)
+    monkeypatch.setattr(aborted_transactions, "DECODE_CHUNK_BYTES", 30)
     expected = [aborted(number) for number in range(count)]
     snapshot = state_with(count).snapshot(log.epochs)
     assert decode_json(snapshot)["aborted"] == [list(transaction) for transaction in expected]

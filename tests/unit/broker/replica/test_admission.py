@@ -65,7 +65,7 @@ async def test_producer_0_needs_a_sequence_number(replicas: Replicas) -> None:
 def test_producer_0_may_write_in_a_transaction(replicas: Replicas) -> None:
     replicas.publish(partition_image())
     records = batch(b"a", producer_id=0, producer_epoch=0, base_sequence=0, transactional=True)
-    appended = replicas.partition().append_as_leader(records, True, verified_at=NO_OFFSET)
+    appended = replicas.partition().append_as_leader(records, True, verification_guard=NO_OFFSET)
     assert appended.end_offset == 1
 
 

@@ -105,6 +105,6 @@ async def test_a_directory_that_the_broker_cannot_have_made_is_left_alone(
     notes.write_text("important")
     replicas = Replicas(tmp_path)
     await replicas.manager.load()
-    assert not list(replicas.manager.stored())
+    assert not list(replicas.manager.stored_partitions())
     replicas.publish(partition_image())
     assert notes.exists()

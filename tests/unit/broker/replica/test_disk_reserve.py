@@ -42,7 +42,7 @@ class Disk:
         while writing:
             reserve = writing.pop(0)
             try:
-                reserve.take(size_bytes, priority)
+                reserve.allocate(size_bytes, priority)
             except NoSpaceError:
                 continue
             self.free_bytes -= size_bytes
@@ -81,8 +81,8 @@ def test_the_disk_counts_as_full_until_the_refused_write_would_fit() -> None:
     disk.free_bytes = RESERVED_BYTES + 1_000
     reserve.check()
     with pytest.raises(NoSpaceError, match=f"{RESERVED_BYTES} are reserved"):
-        reserve.take(2_000, Priority.CLIENTS)
-    reserve.take(10, Priority.CLIENTS)
+        reserve.allocate(2_000, Priority.CLIENTS)
+    reserve.allocate(10, Priority.CLIENTS)
     with pytest.raises(NoSpaceError):
         reserve.check()
     disk.free_bytes += 1_000
@@ -96,7 +96,7 @@ def _unreadable() -> tuple[int, int]:
 @pytest.mark.parametrize("room", [lambda: (0, 0), _unreadable])
 def test_a_file_system_of_unknown_size_has_no_reserve(room: Callable[[], tuple[int, int]]) -> None:
     reserve = DiskReserve("/data", room, RESERVED_BYTES, lambda: 0)
-    reserve.take(1024 * MIB, Priority.CLIENTS)
+    reserve.allocate(1024 * MIB, Priority.CLIENTS)
     reserve.check()
     assert reserve.segment_bytes_max() > 1024 * MIB
 
@@ -148,7 +148,7 @@ def test_new_partitions_wait_for_room(tmp_path: Path) -> None:
     leave_free(replicas, files, 50_000)
     replicas.manager.retry_creations()
     replicas.manager.create_next()
-    replicas.partition().append_as_leader(batch(b"first"), needs_in_sync=False)
+    replicas.partition().append_as_leader(batch(b"first"), requires_min_isr=False)
 
 
 async def test_compaction_waits_for_room_and_says_so_once(
@@ -194,11 +194,11 @@ async def test_a_lower_retention_frees_a_full_disk_although_nobody_writes(tmp_pa
     replicas.publish(image)
     with pytest.raises(ApiError, match="reserved"):  # noqa: PT012 - until it is refused
         while True:
-            replicas.partition().append_as_leader(batch(bytes(1_000)), needs_in_sync=False)
+            replicas.partition().append_as_leader(batch(bytes(1_000)), requires_min_isr=False)
     replicas.publish(image, configs={"retention.bytes": "0"})
     running = asyncio.create_task(replicas.manager.run())
     async with asyncio.timeout(20):  # The first regular check comes after 30 s.
         await wait_until(lambda: files.disk_space(tmp_path)[0] > SMALL_DISK_BYTES / 2)
     running.cancel()
     await asyncio.wait([running])
-    replicas.partition().append_as_leader(batch(bytes(1_000)), needs_in_sync=False)
+    replicas.partition().append_as_leader(batch(bytes(1_000)), requires_min_isr=False)

@@ -66,17 +66,19 @@ class Broker:
     def send(self, sequence: int) -> Offset:
         """Returns the offset that the idempotent producer is told."""
         records = batch(b"v", producer_id=IDEMPOTENT, producer_epoch=0, base_sequence=sequence)
-        return self.partition.append_as_leader(records, needs_in_sync=False).base_offset
+        return self.partition.append_as_leader(records, requires_min_isr=False).base_offset
 
     def send_plain(self, count: int) -> None:
         for _ in range(count):
-            self.partition.append_as_leader(batch(b"plain"), needs_in_sync=False)
+            self.partition.append_as_leader(batch(b"plain"), requires_min_isr=False)
 
     def begin_transaction(self) -> None:
         records = batch(
             b"v", producer_id=TRANSACTIONAL, producer_epoch=0, base_sequence=0, transactional=True
         )
-        self.partition.append_as_leader(records, needs_in_sync=False, verified_at=NO_OFFSET)
+        self.partition.append_as_leader(
+            records, requires_min_isr=False, verification_guard=NO_OFFSET
+        )
 
     async def delete_all(self) -> None:
         self.partition.delete_before(self.partition.log.end_offset)

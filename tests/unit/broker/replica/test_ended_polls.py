@@ -53,7 +53,7 @@ async def test_one_more_topic(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, c
     async with two_brokers(tmp_path) as both:
         leader = both[0]
         lead(both, ME, 0, 0, 1, 2)
-        await wait_until(lambda: leader.manager.purgatory.fetches)
+        await wait_until(lambda: leader.manager.purgatory.fetch_count)
         repeated.clear()
         if case == "a dead connection":
             dead.extend(links)
@@ -63,6 +63,6 @@ async def test_one_more_topic(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, c
             image = partition_image(leader=ME, replicas=(ME, TWO))
             replicas.publish(image, topic="new", topic_id=OTHER_ID)
         new = leader.partition(0, "new")
-        new.append_as_leader(batch(b"first"), needs_in_sync=True)
+        new.append_as_leader(batch(b"first"), requires_min_isr=True)
         await wait_until(lambda: new.high_watermark == 1)
     assert repeated == ([] if case in ("healthy", "a slow link") else [INITIAL_EPOCH])

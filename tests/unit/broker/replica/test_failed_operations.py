@@ -22,7 +22,7 @@ from broker.replica.directory_state import State
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.follower import PartitionResponse
 from broker.replica.partition import Partition
-from broker.replica.producer_state import Marker, last_end
+from broker.replica.producer_state import Marker, last_marker_offset
 from klamm import node
 from klamm.common.errors import ErrorCode, StartError, StorageError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
@@ -87,14 +87,16 @@ class Broker:
                 producer_epoch=0,
                 base_sequence=number // 2,
             )
-            verified_at = last_end(partition.producers.table, producer_id)
-            partition.append_as_leader(memoryview(bytearray(records)), False, verified_at)
+            verification_guard = last_marker_offset(partition.producers.table, producer_id)
+            partition.append_as_leader(memoryview(bytearray(records)), False, verification_guard)
             partition.end_transaction(Marker(producer_id, 0, outcome == "C", 0))
 
     async def go_on(self) -> None:
         """Restart only if the partition is offline, or is about to be."""
         partition = self.replicas.manager.partition(TOPIC, 0)
-        if partition is not None and (partition.offline is not None or partition.log.has_failed):
+        if partition is not None and (
+            partition.offline_reason is not None or partition.log.has_failed
+        ):
             await self.restart()
 
     async def restart(self) -> None:
@@ -176,7 +178,7 @@ async def recreate(broker: Broker) -> None:
     manager = broker.replicas.manager
     for name in manager._partitions.unused([State.NO_SPACE_TO_OPEN]):
         await manager._reopen(name)
-    while manager._pending:
+    while manager._pending_partitions:
         manager.create_next()
 
 
@@ -248,7 +250,7 @@ async def test_the_work_can_be_done_again(
         broker.files.heal()
         await then(broker)
         await work.run(broker)
-        assert broker.partition.offline is None, after
+        assert broker.partition.offline_reason is None, after
         assert broker.partition.log.damaged_from is None, after
         assert broker.committed() == work.committed, after
         assert broker.sequences() == work.sequences, after
@@ -305,7 +307,7 @@ async def test_retention_without_a_free_descriptor_leaves_the_partition_online()
     broker.files.fail("sync_directory", errno.EMFILE, once=False)
     await expire(broker)
     broker.files.heal()
-    assert broker.partition.offline is None
+    assert broker.partition.offline_reason is None
     await broker.replicas.manager.save_log_starts()
     await broker.restart()
     assert (broker.committed(), broker.partition.log.damaged_from) == ([8, 12, 14], None)
@@ -347,7 +349,7 @@ async def test_expired_segments_do_not_take_the_files_of_a_new_log_with_them() -
     partition.storage.start_at(Offset(0))
     records = batch(b"new")
     partition.storage.append(records, assign_offsets(records, Offset(0), Epoch(1)))
-    expiry._remove(partition, expired)
+    expiry._remove_segments(partition, expired)
     await broker.restart()
     assert (broker.committed(), broker.partition.log.end_offset) == ([0], 1)
 
@@ -451,7 +453,7 @@ async def test_work_that_meets_an_unreadable_segment_deletes_no_other_records(
     await broker.start()
     await work(broker)
     log = broker.partition.log
-    assert (broker.partition.offline, log.log_start_offset, log.end_offset) == (None, 0, 16)
+    assert (broker.partition.offline_reason, log.log_start_offset, log.end_offset) == (None, 0, 16)
     assert log.damaged_from is not None
     assert read_records(log.read_verified(Offset(8), 1))[0].value == b"value"
 
@@ -474,7 +476,7 @@ async def test_a_damaged_follower_that_cannot_cut_its_log_stays_reported(
         broker.files.heal()
         broker.replicas.losses.reported.clear()
         partition.on_time_passed(broker.replicas.clock.now_ms)
-        if partition.offline is None and not broker.replicas.losses.reported:
+        if partition.offline_reason is None and not broker.replicas.losses.reported:
             assert (broker.committed(), broker.sequences()) == ([0], {0: 0, 1: 0}), after
         if not has_failed:
             assert (partition.log.end_offset, partition.log.damaged_from) == (4, None)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from broker.replica.partition import Partition
-from broker.replica.producer_state import Marker, last_end
+from broker.replica.producer_state import Marker, last_marker_offset
 from klamm.common.errors import ApiError, ErrorCode
 from tests.unit.broker.api.worlds import ME, Replicas, batch, partition_image
 
@@ -15,8 +15,10 @@ PRODUCER_ID = 7
 def commit_offsets(partition: Partition, epoch: int, *, is_verified: bool = True) -> None:
     """As the group coordinator does for TxnOffsetCommit."""
     offsets = batch(b"5", producer_id=PRODUCER_ID, producer_epoch=epoch, transactional=True)
-    verified_at = last_end(partition.producers.table, PRODUCER_ID) if is_verified else None
-    partition.append_from_coordinator(offsets, verified_at)
+    verification_guard = (
+        last_marker_offset(partition.producers.table, PRODUCER_ID) if is_verified else None
+    )
+    partition.append_from_coordinator(offsets, verification_guard)
 
 
 @pytest.mark.parametrize(

@@ -165,7 +165,7 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
         fetcher.follow(follower.partition(index))
     running = asyncio.create_task(fetcher.run())
     for value in (b"a", b"b"):
-        leader.partition(7).append_as_leader(batch(value), needs_in_sync=False)
+        leader.partition(7).append_as_leader(batch(value), requires_min_isr=False)
         await wait_until(
             lambda: leader.partition(7).high_watermark == leader.partition(7).log.end_offset
         )

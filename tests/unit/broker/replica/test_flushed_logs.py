@@ -10,7 +10,7 @@ import pytest
 
 from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
 from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
-from broker.replica.retention import summary
+from broker.replica.retention import summarize_segment
 from klamm.common.clock import SystemClock
 from klamm.common.ids import LOG_START, Epoch, Offset, TopicId, TopicPartition
 from klamm.config.topic import TopicConfig
@@ -77,7 +77,7 @@ def crash(directory: Path, records: int, unflushed: int = 0) -> None:
         append(stored.log)
     stored.log.write_indexes()
     stored.log.checkpoint()
-    storage.note_flushed(NAME, stored)
+    storage.record_flushed(NAME, stored)
     storage.write_flushed_logs()
     for _ in range(unflushed):
         append(stored.log)
@@ -98,9 +98,9 @@ def test_no_file_of_an_unchanged_log_is_opened(
     end(tmp_path, 3)
     found, opened = start(tmp_path)
     assert opened == []
-    assert [summary(reader, 2**62).max_timestamp_ms for reader in found.log.readers()] == [
-        1_700_000_000_000
-    ]
+    assert [
+        summarize_segment(reader, 2**62).max_timestamp_ms for reader in found.log.readers()
+    ] == [1_700_000_000_000]
     assert (found.topic_id, found.log.end_offset, found.log.epochs.last_epoch) == (TOPIC_ID, 3, 0)
     append(found.log)
     assert found.log.read(Offset(3), 1_000)

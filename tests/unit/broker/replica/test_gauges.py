@@ -1,6 +1,6 @@
 """Brokers export metrics about their partitions, and about each topic under Kafka's names."""
 
-from broker.replica.gauges import by_topic
+from broker.replica.gauges import topic_metrics
 from broker.replica.producer_state import NO_OFFSET, Marker
 from klamm.telemetry import metrics
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
@@ -16,11 +16,13 @@ def write_in_transaction(replicas: Replicas, sequence: int) -> None:
     records = batch(
         b"v", producer_id=PRODUCER_ID, producer_epoch=0, base_sequence=sequence, transactional=True
     )
-    replicas.partition().append_as_leader(records, needs_in_sync=False, verified_at=NO_OFFSET)
+    replicas.partition().append_as_leader(
+        records, requires_min_isr=False, verification_guard=NO_OFFSET
+    )
 
 
 def late_partitions(replicas: Replicas) -> float | None:
-    replicas.manager.show_gauges()
+    replicas.manager.update_gauges()
     return metrics.BROKER.get_sample_value("broker_partitions_with_late_transactions")
 
 
@@ -70,7 +72,7 @@ def test_metrics_are_summed_by_topic_and_sizes_are_given_by_partition() -> None:
     ]
     shown = {
         (sample.name, *sample.labels.values()): sample.value
-        for family in by_topic(rows)
+        for family in topic_metrics(rows)
         for sample in family.samples
     }
     assert shown["kafka_log_log_size", "a", "1"] == 20

@@ -14,7 +14,7 @@ class Leading:
 
     def __init__(self, min_insync: int = 1) -> None:
         self.active = dict(ACTIVE)
-        self.state, _ = leader.lead(
+        self.state, _ = leader.become_leader(
             partition_image(replicas=(ME, TWO), isr=(ME,)),
             me=ME,
             end_offset=LOG_START,
@@ -22,7 +22,7 @@ class Leading:
             min_insync=min_insync,
             lag_time_max_ms=LAG_MS,
             now_ms=NOW_MS,
-            active=self.active,
+            active_brokers=self.active,
         )
         self.append(100)
 

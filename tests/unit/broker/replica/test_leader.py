@@ -99,7 +99,7 @@ def test_a_new_leader_epoch_forgets_the_followers_offsets() -> None:
     state = append(epoch_state(), 20)
     state, _ = fetch(state, TWO, 20)
     state, _ = fetch(state, THREE, 20)
-    state, effects = leader.lead(
+    state, effects = leader.become_leader(
         led_image((1, 2, 3), leader_epoch=5),
         me=ME,
         end_offset=Offset(25),
@@ -107,7 +107,7 @@ def test_a_new_leader_epoch_forgets_the_followers_offsets() -> None:
         min_insync=2,
         lag_time_max_ms=LAG_MS,
         now_ms=NOW_MS,
-        active=ACTIVE,
+        active_brokers=ACTIVE,
     )
     assert effects == ()
     assert all(follower.end_offset == leader.END_UNKNOWN for follower in state.followers)

@@ -154,7 +154,7 @@ async def test_replication_continues_after_the_leader_was_down(tmp_path: Path) -
     running = asyncio.create_task(fetcher.run())
     try:
         for round_number in range(3):
-            leader.append_as_leader(batch(b"v" * 100_000), needs_in_sync=True)
+            leader.append_as_leader(batch(b"v" * 100_000), requires_min_isr=True)
             async with listening(answering_for(one)) as port, asyncio.timeout(DEADLINE_S):
                 ports[:] = [port]
                 while leader.high_watermark <= round_number:
@@ -179,7 +179,7 @@ async def test_a_follower_does_not_acknowledge_what_it_cannot_flush(tmp_path: Pa
     for replicas in (one, two):
         image = partition_image(leader=ME, replicas=(ME, TWO))
         replicas.publish(image, configs={"flush.messages": "1"})
-    one.partition().append_as_leader(batch(b"precious"), needs_in_sync=True)
+    one.partition().append_as_leader(batch(b"precious"), requires_min_isr=True)
     copy = two.partition()
     files.fail("sync_directory", errno.EMFILE, once=False)
     async with listening(answering_for(one)) as port:
@@ -221,7 +221,7 @@ async def test_an_unreachable_leader_is_logged_once_and_so_is_its_return(
     two.broker_epoch = EPOCHS[TWO]
     for replicas in (one, two):
         replicas.publish(partition_image(leader=ME, replicas=(ME, TWO)))
-    one.partition().append_as_leader(batch(b"record"), needs_in_sync=True)
+    one.partition().append_as_leader(batch(b"record"), requires_min_isr=True)
     mended = asyncio.Event()
 
     async def connect(host: str, port: int) -> Link:

@@ -21,7 +21,7 @@ def send(held: Partition, producer_id: int, sequence: int) -> None:
     data = batch(
         bytes(PIECE_BYTES), producer_id=producer_id, producer_epoch=0, base_sequence=sequence
     )
-    held.append_as_leader(data, needs_in_sync=False)
+    held.append_as_leader(data, requires_min_isr=False)
 
 
 def check_state(held: Partition, *producers: int) -> None:
@@ -42,7 +42,7 @@ class Follower:
         self.replicas = replicas
         self.partition = replicas.partition()
         self.work = list[Iterator[None]]()
-        self.partition._context.in_pieces = self.work.append
+        self.partition._context.run_in_steps = self.work.append
 
     def diverge(self, offset: int = 3) -> ErrorCode:
         position = self.partition.fetch_position()
@@ -54,7 +54,7 @@ class Follower:
 
 @pytest.fixture
 async def follower(monkeypatch: pytest.MonkeyPatch) -> Follower:
-    monkeypatch.setattr(producer_state_manager, "NEAR_RECORDS", 1)
+    monkeypatch.setattr(producer_state_manager, "QUICK_REPLAY_RECORDS_MAX", 1)
     files = SimFiles()
     before = replicas_on(DATA, files)
     before.publish(partition_image(replicas=(ME, TWO)))
@@ -111,5 +111,5 @@ async def test_a_replay_that_cannot_read_the_log_truncates_nothing(follower: Fol
     follower.diverge()
     follower.files.fail("read", path=".log")
     list(follower.work.pop())
-    assert follower.partition.offline is not None
+    assert follower.partition.offline_reason is not None
     assert follower.partition.log.end_offset == 4

@@ -10,11 +10,11 @@ from broker.replica.directory_state import State
 from broker.replica.disk.checkpoint_files import decode_saved, encode_saved
 from broker.replica.loss_verdict import (
     Evidence,
-    Leader,
+    Leadership,
+    LossReport,
     LossVerdict,
-    Report,
-    Saved,
-    Standing,
+    ReplicaStatus,
+    SavedLogState,
     is_end_damaged,
     judge,
     report_for,
@@ -27,7 +27,7 @@ UNUSABLE = LossVerdict.UNUSABLE
 LOST = LossVerdict.LOST
 DAMAGED = LossVerdict.DAMAGED
 
-SAVED = Saved(Offset(10))
+SAVED = SavedLogState(Offset(10))
 WHOLE = Evidence(State.LOADED, is_checked=False, end_offset=Offset(10), saved=SAVED)
 SHORT = WHOLE._replace(end_offset=Offset(9))
 NO_DIRECTORY = Evidence(State.ABSENT, is_checked=False)
@@ -50,7 +50,11 @@ TABLE = [
     (8, SHORT, LOST),
     (8, NO_DIRECTORY._replace(saved=SAVED), LOST),
     (9, NO_DIRECTORY, PERHAPS_LOST),
-    (9, NO_DIRECTORY._replace(saved=Saved(LOG_START), is_flushed_log_missing=True), PERHAPS_LOST),
+    (
+        9,
+        NO_DIRECTORY._replace(saved=SavedLogState(LOG_START), is_flushed_log_missing=True),
+        PERHAPS_LOST,
+    ),
     (10, WHOLE._replace(saved=SAVED._replace(is_marked_perhaps_lost=True)), PERHAPS_LOST),
     (11, WHOLE._replace(may_lack_writes=True), PERHAPS_LOST),
     (12, WHOLE, COMPLETE),
@@ -77,15 +81,15 @@ DOCUMENTED = {
 }
 """For each row in the module's docstring: its verdict, and whether a power failure explains it."""
 
-IN_SYNC = Standing(Leader.ANOTHER, is_complete=True, is_another_complete=True)
+IN_SYNC = ReplicaStatus(Leadership.ANOTHER, is_complete=True, is_another_complete=True)
 STANDINGS = {
-    "leads": IN_SYNC._replace(leader=Leader.THIS),
-    "alone": IN_SYNC._replace(leader=Leader.THIS, is_another_complete=False),
+    "leads": IN_SYNC._replace(leader=Leadership.THIS),
+    "alone": IN_SYNC._replace(leader=Leadership.THIS, is_another_complete=False),
     "follows": IN_SYNC,
     "behind": IN_SYNC._replace(is_complete=False),
     "joining": IN_SYNC._replace(is_complete=False, may_join=True),
-    "eligible": IN_SYNC._replace(leader=Leader.NONE),
-    "leaderless": IN_SYNC._replace(leader=Leader.NONE, is_complete=False),
+    "eligible": IN_SYNC._replace(leader=Leadership.NONE),
+    "leaderless": IN_SYNC._replace(leader=Leadership.NONE, is_complete=False),
 }
 IF_COMPLETE = frozenset({"leads", "alone", "follows", "eligible"})
 REPORTED = {
@@ -124,7 +128,7 @@ def test_a_power_failure_explains_only_the_loss_of_unflushed_records(
 @pytest.mark.parametrize(("number", "evidence", "verdict"), ROWS)
 def test_when_a_verdict_is_reported(number: int, evidence: Evidence, verdict: LossVerdict) -> None:
     expected = set(STANDINGS) if evidence.state is State.UNIDENTIFIED else REPORTED[number]
-    report = Report(perhaps=verdict not in (LOST, DAMAGED), power_failure=None)
+    report = LossReport(perhaps=verdict not in (LOST, DAMAGED), power_failure=None)
     assert {name: report_for(evidence, standing) for name, standing in STANDINGS.items()} == {
         name: report if name in expected else None for name in STANDINGS
     }
@@ -136,15 +140,15 @@ def test_a_power_failure_is_reported_with_the_brokers_that_were_active(
 ) -> None:
     active = (NodeId(1), NodeId(3))
     after_failure = evidence._replace(has_lost_power=True, may_lack_writes=True)
-    report = report_for(after_failure, IN_SYNC._replace(active_before=active))
-    assert report == Report(perhaps, active)
+    report = report_for(after_failure, IN_SYNC._replace(previously_active=active))
+    assert report == LossReport(perhaps, active)
 
 
 @pytest.mark.parametrize("name", STANDINGS)
 def test_a_failed_disk_is_always_reported_like_a_power_failure(name: str) -> None:
     active = (NodeId(1), NodeId(3))
-    standing = STANDINGS[name]._replace(active_before=active)
-    assert report_for(IN_USE._replace(has_disk_failed=True), standing) == Report(True, active)
+    standing = STANDINGS[name]._replace(previously_active=active)
+    assert report_for(IN_USE._replace(has_disk_failed=True), standing) == LossReport(True, active)
 
 
 @pytest.mark.parametrize(("number", "evidence", "verdict"), ROWS[-8:])
@@ -157,6 +161,6 @@ def test_only_the_end_of_a_whole_log_or_of_one_without_room_is_not_damaged(
 
 def test_the_marks_keep_their_bits_in_the_file_of_high_watermarks() -> None:
     for is_lost, is_perhaps_lost in product((False, True), repeat=2):
-        saved = Saved(Offset(10), is_lost, is_perhaps_lost)
+        saved = SavedLogState(Offset(10), is_lost, is_perhaps_lost)
         entry = Offset(10 + is_lost * 2**62 + is_perhaps_lost * 2**61)
         assert (encode_saved(saved), decode_saved(entry)) == (entry, saved)

@@ -9,7 +9,7 @@ import pytest
 
 from broker.replica import maintenance
 from broker.replica.isr import IsrResponse
-from broker.replica.loss_verdict import Saved
+from broker.replica.loss_verdict import SavedLogState
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, Epoch, Offset, TopicId, TopicPartition
 from klamm.common.persistent_map import Map
@@ -51,7 +51,7 @@ class TestRoles:
         assert replicas.partition(1).follower is not None
         assert replicas.partition(2).fetch_position() is None
         assert replicas.manager.partition(TOPIC, 3) is None
-        assert replicas.manager.following == 1
+        assert replicas.manager.followed_count == 1
         assert directories(replicas) == ["orders-0", "orders-1", "orders-2"]
 
     def test_metadata_from_before_the_registration_is_ignored(self, replicas: Replicas) -> None:
@@ -87,7 +87,7 @@ class TestRoles:
         assert len(replicas.manager) == 0
         assert directories(replicas) == [f"orders-0.{TOPIC_ID.hex}-delete"]
         with pytest.raises(ApiError) as refused:
-            gone.leading()
+            gone.require_leader()
         assert refused.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
 
     def test_a_topic_with_the_longest_name_can_be_deleted(self, replicas: Replicas) -> None:
@@ -151,7 +151,7 @@ class TestRestart:
         kept = again.partition()
         assert (kept.log.end_offset, kept.high_watermark) == (1, 1)
         retried = batch(b"a", producer_id=3, producer_epoch=0, base_sequence=0)
-        assert kept.append_as_leader(retried, needs_in_sync=False).base_offset == 0
+        assert kept.append_as_leader(retried, requires_min_isr=False).base_offset == 0
         third = await started(again)
         assert third.manager.clean_shutdown_epoch == -1, "the epoch must be used only once"
 
@@ -175,7 +175,7 @@ class TestRestart:
         assert again.manager.clean_shutdown_epoch == -1
         again.publish(partition_image(leader_epoch=2))
         retried = batch(b"a", producer_id=3, producer_epoch=0, base_sequence=0)
-        appended = again.partition().append_as_leader(retried, needs_in_sync=False)
+        appended = again.partition().append_as_leader(retried, requires_min_isr=False)
         assert appended.base_offset == 0
         assert again.partition().high_watermark == 0, (
             "the high watermark must come from the followers"
@@ -218,9 +218,9 @@ class TestReplication:
         async with two_brokers(tmp_path, **keys) as both:
             one, _ = both
             lead(both, ME, 1, 0)
-            await wait_until(lambda: one.manager.purgatory.fetches == 1)
+            await wait_until(lambda: one.manager.purgatory.fetch_count == 1)
             lead(both, ME, 1, 0, 1)
-            one.partition(1).append_as_leader(batch(b"x"), needs_in_sync=True)
+            one.partition(1).append_as_leader(batch(b"x"), requires_min_isr=True)
             await wait_until(lambda: one.partition(1).high_watermark == 1)
 
     async def test_a_leader_that_does_not_know_its_role_yet_is_asked_again_soon(
@@ -327,7 +327,7 @@ class TestReplication:
                 replicas.publish(elected._replace(unclean_epoch=Epoch(2)))
             await wait_until(lambda: one.partition().log.end_offset == 0)
             saved = one.manager._log_directory.checkpoint_files.read_high_watermarks()
-            assert saved == {one.partition().name: Saved(Offset(0))}
+            assert saved == {one.partition().name: SavedLogState(Offset(0))}
 
     async def test_a_broker_fetches_nothing_before_it_may_replace_its_saved_high_watermarks(
         self, tmp_path: Path
@@ -349,10 +349,10 @@ class TestReplication:
         async with two_brokers(tmp_path) as both:
             one, two = both
             lead(both, ME, 1)
-            await wait_until(lambda: one.manager.purgatory.fetches == 1)
+            await wait_until(lambda: one.manager.purgatory.fetch_count == 1)
             two.publish(partition_image(leader=NO_NODE, leader_epoch=2, replicas=(ME, TWO)))
             append(one, b"a")
-            await wait_until(lambda: one.manager.purgatory.fetches == 0)
+            await wait_until(lambda: one.manager.purgatory.fetch_count == 0)
             one.clock.now_ms += 60_000
             one.partition().on_time_passed(one.clock.now_ms)
             ((change, answered),) = one.proposals.asked
@@ -386,7 +386,7 @@ class TestReplication:
             one.image = replace(one.image, brokers=brokers.set(TWO, fenced))
             one.publish(image)
             two.publish(image)
-            await wait_until(lambda: one.manager.purgatory.fetches == 1)
+            await wait_until(lambda: one.manager.purgatory.fetch_count == 1)
             assert not one.proposals.asked
             one.image = replace(one.image, brokers=brokers)
             one.publish(image)
@@ -418,7 +418,9 @@ def test_changed_configs_apply_to_partitions_at_once(replicas: Replicas) -> None
     configure("c", segment_bytes="3000000")
     assert partitions[0].config is partitions[1].config
     assert [one_partition.config.min_insync_replicas for one_partition in partitions] == [2, 2, 1]
-    assert [one_partition.leading().epoch_state.min_insync for one_partition in partitions] == [
+    assert [
+        one_partition.require_leader().epoch_state.min_insync for one_partition in partitions
+    ] == [
         2,
         2,
         1,
@@ -431,9 +433,9 @@ def test_changed_configs_apply_to_partitions_at_once(replicas: Replicas) -> None
     assert made_again.config == partitions.pop().config
     partitions.append(made_again)
     configure("a", "b", "c")
-    assert [one_partition.leading().epoch_state.min_insync for one_partition in partitions] == [
-        1
-    ] * 3
+    assert [
+        one_partition.require_leader().epoch_state.min_insync for one_partition in partitions
+    ] == [1] * 3
     assert {one_partition.config.segment_bytes for one_partition in partitions} == {1 << 30}
 
 

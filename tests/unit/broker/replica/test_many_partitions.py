@@ -165,7 +165,7 @@ def test_deleting_a_topic_needs_no_sync(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path, files=files)
     replicas.publish(*map(partition_image, range(MANY)))
     found = replicas.partition()
-    found.append_as_leader(batch(b"gone"), needs_in_sync=False)
+    found.append_as_leader(batch(b"gone"), requires_min_isr=False)
     files.counts.clear()
     replicas.remove()
     assert files.counts["syncs"] == 0
@@ -178,7 +178,7 @@ def test_flushing_a_deleted_partition_does_nothing(tmp_path: Path) -> None:
     storage = LogDirectory(SystemFiles(), tmp_path, SystemClock())
     ((name, stored),) = made(storage, 1)
     stored.log.append(bytes(batch(b"gone")))
-    storage.set_aside(name, stored)
+    storage.rename_for_deletion(name, stored)
     assert stored.log.flush() == 0
 
 
@@ -222,7 +222,7 @@ def test_partitions_created_later_have_their_latest_state(tmp_path: Path) -> Non
     count = IMMEDIATE_CREATIONS_MAX + 6
     images = [*map(partition_image, range(count))]
     replicas.publish(*images)
-    assert list(manager._pending._names) == [
+    assert list(manager._pending_partitions._names) == [
         TopicPartition("orders", number) for number in range(IMMEDIATE_CREATIONS_MAX, count)
     ]
     images[-1] = partition_image(count - 1, leader=TWO, leader_epoch=2)
@@ -230,7 +230,7 @@ def test_partitions_created_later_have_their_latest_state(tmp_path: Path) -> Non
     images[-3] = partition_image(count - 3, leader_epoch=3)
     # Only a few new partitions are created at once, but calls for the others find them.
     replicas.publish(*images)
-    while manager._pending:
+    while manager._pending_partitions:
         manager.create_next()
     made = [manager.partition("orders", number) for number in range(count - 3, count)]
     assert made[0] is not None
@@ -247,7 +247,7 @@ def test_partitions_deleted_meanwhile_are_not_created(tmp_path: Path) -> None:
     replicas.publish()
     replicas.publish(*map(partition_image, range(IMMEDIATE_CREATIONS_MAX + 3)))
     replicas.remove()
-    while replicas.manager._pending:
+    while replicas.manager._pending_partitions:
         replicas.manager.create_next()
     assert not len(replicas.manager)
     assert all(path.name.endswith("-delete") for path in tmp_path.iterdir() if path.is_dir())
@@ -262,7 +262,7 @@ def test_a_partition_that_is_deleted_while_it_is_flushed(tmp_path: Path) -> None
 
     def delete() -> None:
         files.meanwhile = lambda: None
-        storage.set_aside(name, made)
+        storage.rename_for_deletion(name, made)
 
     files.meanwhile = delete
     storage.sync_new()

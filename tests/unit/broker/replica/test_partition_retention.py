@@ -80,7 +80,7 @@ def filled(replicas: Replicas, *ages_ms: int, **configs: str) -> Partition:
     held = replicas.partition()
     for age_ms in ages_ms:
         record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
-        held.append_as_leader(record, needs_in_sync=False)
+        held.append_as_leader(record, requires_min_isr=False)
     return held
 
 
@@ -120,7 +120,7 @@ async def test_expired_segments_that_cannot_be_deleted_take_only_the_partition_o
 
     monkeypatch.setattr(Path, "unlink", refused)
     expiring = asyncio.create_task(expiry.expire_all([held], interval_ms=1, context=held._context))
-    await wait_until(lambda: not held.usable)
+    await wait_until(lambda: not held.is_usable)
     assert not expiring.done()
     expiring.cancel()
     assert files(replicas) == [0, 1, 2]
@@ -128,7 +128,7 @@ async def test_expired_segments_that_cannot_be_deleted_take_only_the_partition_o
 
 def test_records_without_timestamps_have_the_age_of_their_file(replicas: Replicas) -> None:
     held = filled(replicas, retention_ms="1000")
-    held.append_as_leader(batch(b"v", timestamp_ms=-1), needs_in_sync=False)
+    held.append_as_leader(batch(b"v", timestamp_ms=-1), requires_min_isr=False)
     (path,) = (replicas.directory / "orders-0").glob("*.log")
     written_s = replicas.clock.wall_ms() / 1_000
     for age_s, start in ((0, 0), (2, 1)):
@@ -169,7 +169,7 @@ async def test_records_deleted_from_a_part_of_a_segment_stay_deleted(replicas: R
     replicas.publish(partition_image(isr=(ME,)), configs={"min.insync.replicas": "1"})
     held = replicas.partition()
     for _ in range(5):
-        held.append_as_leader(batch(b"v"), needs_in_sync=False)
+        held.append_as_leader(batch(b"v"), requires_min_isr=False)
     held.retention.raise_to(Offset(3))
     expire(held)
     assert (held.log_start_offset, files(replicas)) == (3, [0])
@@ -187,7 +187,7 @@ async def test_the_log_of_a_new_topic_begins_at_0(replicas: Replicas, is_down: b
     if not is_down:
         again.publish(partition_image(), topic="other", topic_id=OTHER_ID)
     again.publish(partition_image(isr=(ME,)), topic_id=TopicId(UUID(int=5)))
-    again.partition().append_as_leader(batch(b"v"), needs_in_sync=False)
+    again.partition().append_as_leader(batch(b"v"), requires_min_isr=False)
     assert again.partition().log_start_offset == 0
 
 
@@ -318,7 +318,7 @@ def test_segment_ms_limits_the_time_between_a_segments_records(replicas: Replica
     held = replicas.partition()
     for age_ms in (5_000, 4_500, 3_900, 10):
         record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
-        held.append_as_leader(record, needs_in_sync=False)
+        held.append_as_leader(record, requires_min_isr=False)
     assert files(replicas) == [0, 2, 3]
 
 
@@ -333,7 +333,7 @@ async def test_a_time_index_without_its_end_lets_no_young_record_expire(
     replicas.publish(partition_image(isr=(ME,)), configs=configs)
     for age_ms in (*[5_000] * old_batches, 10, 5_000, 5_000):
         record = batch(b"v", timestamp_ms=replicas.clock.wall_ms() - age_ms)
-        replicas.partition().append_as_leader(record, needs_in_sync=False)
+        replicas.partition().append_as_leader(record, requires_min_isr=False)
     replicas.partition().log.roll()
     await replicas.manager.stop()
     index = replicas.directory / "orders-0" / f"{0:020d}.timeindex"

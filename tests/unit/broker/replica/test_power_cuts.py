@@ -128,7 +128,7 @@ async def delete_unflushed_records(broker: Broker) -> None:
     assert len(expired) == 2
     await broker.replicas.manager.save_log_starts()
     broker.flush()
-    expiry._remove(broker.partition, expired)
+    expiry._remove_segments(broker.partition, expired)
     broker.partition.retention.on_removed()
     await broker.replicas.manager.save_log_starts()
 
@@ -209,7 +209,7 @@ async def check(files: SimFiles, promises: Promises) -> None:
     values = values_of(partition)
     assert {key for key, value in promises.flushed.items() if values.get(key, 0) < value} == set()
 
-    partition.append_as_leader(batch_of(b"afterwards", 1), needs_in_sync=False)
+    partition.append_as_leader(batch_of(b"afterwards", 1), requires_min_isr=False)
     assert b"afterwards" in values_of(partition)
     files.kill()
     assert b"afterwards" in values_of(await restarted(files, leader_epoch=10))
@@ -241,7 +241,7 @@ async def test_a_truncation_waits_until_the_recovery_point_can_be_lowered() -> N
     broker.files.fail("append", errno.ENOSPC, path=RECOVERY_POINTS)
     for end_offset in (14, 5):
         broker.follow_after_unclean_election(ErrorCode.NONE, 5)
-        assert (broker.partition.usable, broker.partition.log.end_offset) == (True, end_offset)
+        assert (broker.partition.is_usable, broker.partition.log.end_offset) == (True, end_offset)
         assert read_offsets(broker.files, DATA / RECOVERY_POINTS) == {NAME: end_offset}
 
 
@@ -276,7 +276,7 @@ async def test_a_directory_with_neither_records_nor_a_topic_id_is_no_stray(
     if unreadable is not None:
         broker.files.fail("read", path=unreadable)
     broker.lead()
-    assert broker.partition.usable
+    assert broker.partition.is_usable
     assert broker.files.exists(DATA / f"{NAME}.0-stray") == is_stray
 
 

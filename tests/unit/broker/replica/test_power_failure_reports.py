@@ -48,7 +48,7 @@ async def with_half_lost(*, was_flushed: bool = False) -> SimFiles:
     replicas.image = replace(replicas.image, brokers=replicas.image.brokers.set(THREE, fenced))
     replicas.publish(partition_image(isr=(ME,)))
     for value in (b"1", b"2"):
-        replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
+        replicas.partition().append_as_leader(batch(value), requires_min_isr=False)
     running = asyncio.create_task(replicas.manager.run())
     await wait_until(lambda: replicas.times_ready > 0 and files.exists(DATA / ACTIVE_BROKERS))
     await node.cancel_and_wait([running])

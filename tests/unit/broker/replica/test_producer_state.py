@@ -14,11 +14,11 @@ from broker.replica.producer_state import (
     IncomingBatch,
     Marker,
     Producers,
-    adapted_limit,
-    appended,
     check,
-    ended,
-    expired,
+    next_producer_limit,
+    with_batch,
+    with_marker,
+    without_expired,
 )
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset
@@ -37,7 +37,7 @@ def after(*batches: IncomingBatch) -> Producers:
     producers = NO_PRODUCERS
     offset = 100
     for one_batch in batches:
-        producers = appended(producers, one_batch, Offset(offset), now_ms=0)
+        producers = with_batch(producers, one_batch, Offset(offset), now_ms=0)
         offset += one_batch.last_offset_delta + 1
     return producers
 
@@ -90,24 +90,26 @@ def test_each_batch_is_appended_once(counts: list[int], first: int) -> None:
     for count in counts:
         sent = batch(sequence, count)
         assert check(producers, sent) is ErrorCode.NONE
-        producers = appended(producers, sent, Offset(offset), now_ms=0)
+        producers = with_batch(producers, sent, Offset(offset), now_ms=0)
         assert check(producers, sent) == Duplicate(Offset(offset), Offset(offset + count - 1))
         sequence = (sequence + count) % (SEQUENCE_MAX + 1)
         offset += count
 
 
 def test_inactive_producers_expire() -> None:
-    producers = appended(NO_PRODUCERS, batch(0), Offset(0), now_ms=1_000)
-    assert PID in expired(producers, now_ms=1_999, expiration_ms=1_000)
-    assert PID not in expired(producers, now_ms=2_000, expiration_ms=1_000)
+    producers = with_batch(NO_PRODUCERS, batch(0), Offset(0), now_ms=1_000)
+    assert PID in without_expired(producers, now_ms=1_999, expiration_ms=1_000)
+    assert PID not in without_expired(producers, now_ms=2_000, expiration_ms=1_000)
 
 
 def test_the_least_active_producers_are_forgotten_if_there_are_too_many() -> None:
-    some = appended(NO_PRODUCERS, batch(0), Offset(0), now_ms=1)
+    some = with_batch(NO_PRODUCERS, batch(0), Offset(0), now_ms=1)
     entry = some[PID]
     many = NO_PRODUCERS.update(dict.fromkeys(range(PRODUCERS_MAX), entry))
     newest = IncomingBatch(producer_id=-5, epoch=0, first_sequence=0, last_offset_delta=0)
-    left = expired(appended(many, newest, Offset(1), now_ms=2), now_ms=3, expiration_ms=99)
+    left = without_expired(
+        with_batch(many, newest, Offset(1), now_ms=2), now_ms=3, expiration_ms=99
+    )
     assert len(left) == PRODUCERS_MAX
     assert -5 in left
 
@@ -116,16 +118,18 @@ def test_the_partitions_with_the_most_producers_lose_some_if_a_broker_has_too_ma
     sizes = [90_000] * 10 + [200] * 100
     limit = PRODUCERS_MAX
     for _ in range(20):
-        limit = adapted_limit(limit, sum(sizes))
+        limit = next_producer_limit(limit, sum(sizes))
         sizes = [min(size, limit) for size in sizes]
     assert sum(sizes) <= ALL_PRODUCERS_MAX
     assert sizes[-1] == 200
-    assert adapted_limit(PRODUCERS_MAX, 0) == PRODUCERS_MAX
-    assert adapted_limit(PRODUCERS_MIN, 10**9) == PRODUCERS_MIN
+    assert next_producer_limit(PRODUCERS_MAX, 0) == PRODUCERS_MAX
+    assert next_producer_limit(PRODUCERS_MIN, 10**9) == PRODUCERS_MIN
 
 
 def test_a_producer_of_which_only_a_marker_is_known_must_begin_with_sequence_0() -> None:
     """As in Kafka, although an unknown producer may begin with any."""
-    producers = ended(NO_PRODUCERS, Marker(PID, 0, True, coordinator_epoch=0), Offset(8), now_ms=0)
+    producers = with_marker(
+        NO_PRODUCERS, Marker(PID, 0, True, coordinator_epoch=0), Offset(8), now_ms=0
+    )
     assert check(producers, batch(1)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert check(producers, batch(0, epoch=1)) is ErrorCode.NONE

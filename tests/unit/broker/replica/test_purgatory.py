@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from broker.replica.purgatory import (
-    DEAD_WAITS_MAX,
+    EXPIRED_WAITS_MAX,
     PARKED_PARTITIONS_MAX,
     OffsetWait,
     OffsetWaits,
@@ -37,7 +37,7 @@ async def test_waits_are_completed_in_the_order_of_offsets() -> None:
     assert not late.done()
     waits.complete_all(ErrorCode.NOT_LEADER_OR_FOLLOWER)
     assert await late == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
-    assert (purgatory.produces, len(waits)) == (0, 0)
+    assert (purgatory.produce_count, len(waits)) == (0, 0)
 
 
 async def test_each_partition_of_a_request_gets_its_own_result() -> None:
@@ -47,10 +47,10 @@ async def test_each_partition_of_a_request_gets_its_own_result() -> None:
     waits.complete_to(Offset(5), ErrorCode.NONE)
     assert await both == [ErrorCode.NONE, ErrorCode.REQUEST_TIMED_OUT]
     waits.complete_to(Offset(9), ErrorCode.NONE)
-    assert (purgatory.produces, len(waits)) == (0, 0)
+    assert (purgatory.produce_count, len(waits)) == (0, 0)
 
 
-@pytest.mark.parametrize("clients", [50, 4 * DEAD_WAITS_MAX])
+@pytest.mark.parametrize("clients", [50, 4 * EXPIRED_WAITS_MAX])
 async def test_expired_waits_are_removed(clients: int) -> None:
     """The high watermark of a partition may not change for a long time while clients retry."""
     purgatory = Purgatory()
@@ -58,7 +58,7 @@ async def test_expired_waits_are_removed(clients: int) -> None:
     for _ in range(20):
         await asyncio.gather(*(park(purgatory, waits, 9, timeout_ms=0) for _ in range(clients)))
     assert len(waits) == 0
-    assert len(waits._heap) <= 2 * DEAD_WAITS_MAX
+    assert len(waits._heap) <= 2 * EXPIRED_WAITS_MAX
 
 
 async def test_many_events_cause_one_read() -> None:
@@ -76,7 +76,7 @@ async def test_many_events_cause_one_read() -> None:
     assert readings == [False]
     assert await parked.future == "enough"
     await asyncio.sleep(0)
-    assert (readings, purgatory.fetches) == ([False, True], 0)
+    assert (readings, purgatory.fetch_count) == ([False, True], 0)
 
 
 async def test_woken_fetches_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,16 +110,16 @@ async def test_an_error_of_a_delayed_read_is_returned_at_once() -> None:
     parked.wake()
     with pytest.raises(RuntimeError, match="a bug"):
         await parked.future
-    assert purgatory.fetches == 0
+    assert purgatory.fetch_count == 0
 
 
 def test_the_number_of_delayed_requests_is_limited() -> None:
     purgatory = Purgatory(produces_max=1, fetches_max=1)
     assert purgatory.can_park_produce()
-    purgatory.produces = purgatory.fetches = 1
+    purgatory.produce_count = purgatory.fetch_count = 1
     assert not purgatory.can_park_produce()
     assert not purgatory.can_park_fetch()
-    purgatory.fetches = 0
+    purgatory.fetch_count = 0
     assert purgatory.can_park_fetch(PARKED_PARTITIONS_MAX)
     purgatory.partition_count = 1
     assert not purgatory.can_park_fetch(PARKED_PARTITIONS_MAX)

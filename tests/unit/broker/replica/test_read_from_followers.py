@@ -30,7 +30,7 @@ LONG_MS = str(10 * DEADLINE_MS)
 
 
 def follower(id_: NodeId, end: int, caught_up_ms: int = 0) -> Follower:
-    return Follower(broker_id=id_, end_offset=Offset(end), caught_up_ms=caught_up_ms)
+    return Follower(broker_id=id_, end_offset=Offset(end), last_caught_up_ms=caught_up_ms)
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_the_preferred_replica(
     """For a consumer in rack b that asks for offset 5."""
     state = epoch_state(tuple(map(int, isr)))
     state = replace(state, followers=tuple(follower(*fields) for fields in followers))
-    found = read_replica.preferred(
+    found = read_replica.preferred_read_replica(
         state,
         Offset(5),
         "b",
@@ -122,7 +122,7 @@ async def test_a_consumer_waits_at_a_follower_for_the_high_watermark(tmp_path: P
                 append(one, b"b")
             answered = row(await waiting if isinstance(waiting, Awaitable) else waiting)
             assert (answered.error_code, bool(answered.records)) == (0, True)
-        assert one.manager.purgatory.fetches <= 1
+        assert one.manager.purgatory.fetch_count <= 1
 
 
 def test_what_followers_refuse(tmp_path: Path) -> None:

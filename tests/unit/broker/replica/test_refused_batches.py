@@ -6,14 +6,14 @@ import pytest
 
 from broker.replica import refused_batches
 from broker.replica.producer_state import SEQUENCE_MAX, IncomingBatch
-from broker.replica.refused_batches import GIVEN_UP_MS, RefusedBatches, must_wait, refused
+from broker.replica.refused_batches import GIVE_UP_AFTER_MS, RefusedBatches, must_wait, next_refusal
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import TopicId, TopicPartition
 
 NAME = TopicPartition("orders", 0)
 TOPIC_ID = TopicId(UUID(int=1))
 FULL = ErrorCode.KAFKA_STORAGE_ERROR
-LATE = GIVEN_UP_MS
+LATE = GIVE_UP_AFTER_MS
 
 Arrival = tuple[int, int, int]
 """Epoch, sequence number and time of a batch."""
@@ -50,7 +50,7 @@ CASES: dict[str, tuple[list[Arrival], Arrival, bool]] = {
 def test_whether_a_batch_must_wait(before: list[Arrival], arrival: Arrival, waits: bool) -> None:
     refusal = None
     for epoch, sequence, now_ms in before:
-        refusal = refused(refusal, batch(sequence, epoch), now_ms)
+        refusal = next_refusal(refusal, batch(sequence, epoch), now_ms)
     epoch, sequence, now_ms = arrival
     assert refusal is not None
     assert must_wait(refusal, batch(sequence, epoch), now_ms) == waits
@@ -60,9 +60,9 @@ def test_a_refusal_concerns_one_producer_in_one_partition() -> None:
     batches = RefusedBatches()
     batches.on_refused(NAME, batch(3), FULL, 0)
     batches.on_appended(NAME, TOPIC_ID, [8])
-    assert batches.awaited(NAME, TOPIC_ID, batch(4), 0) == 3
-    assert batches.awaited(NAME, TOPIC_ID, batch(4, producer_id=8), 0) is None
-    assert batches.awaited(TopicPartition("orders", 1), TOPIC_ID, batch(4), 0) is None
+    assert batches.expected_sequence(NAME, TOPIC_ID, batch(4), 0) == 3
+    assert batches.expected_sequence(NAME, TOPIC_ID, batch(4, producer_id=8), 0) is None
+    assert batches.expected_sequence(TopicPartition("orders", 1), TOPIC_ID, batch(4), 0) is None
     batches.on_appended(NAME, TOPIC_ID, [7])
     assert len(batches) == 0
 
@@ -80,7 +80,11 @@ def test_beyond_the_limit_idle_partitions_are_forgotten(monkeypatch: pytest.Monk
     names = [TopicPartition("orders", index) for index in range(3)]
     for index in 0, 1, 0, 2:
         batches.on_refused(names[index], batch(0), FULL, 0)
-    assert [batches.awaited(name, TOPIC_ID, batch(1), 0) for name in names] == [0, None, 0]
+    assert [batches.expected_sequence(name, TOPIC_ID, batch(1), 0) for name in names] == [
+        0,
+        None,
+        0,
+    ]
     for producer_id in range(10):
         batches.on_refused(NAME, batch(0, producer_id=producer_id), FULL, 0)
     assert len(batches) == 2
@@ -90,4 +94,4 @@ def test_a_refusal_is_remembered_for_a_topic_with_the_longest_name() -> None:
     name = TopicPartition("x" * 249, 0)
     batches = RefusedBatches()
     batches.on_refused(name, batch(0), FULL, 0)
-    assert batches.awaited(name, TOPIC_ID, batch(1), 0) == 0
+    assert batches.expected_sequence(name, TOPIC_ID, batch(1), 0) == 0

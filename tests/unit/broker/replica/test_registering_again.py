@@ -75,7 +75,7 @@ def test_records_are_served_if_this_broker_is_elected(interrupted: Replicas) -> 
 def test_an_eligible_replica_gives_that_up_before_it_is_set_aside(interrupted: Replicas) -> None:
     interrupted.publish(WENT_ON._replace(elr=(ME,)))
     assert interrupted.losses.reported == [(0, None, True)]
-    assert (kept(interrupted), interrupted.manager.following) == (["orders-0"], 0)
+    assert (kept(interrupted), interrupted.manager.followed_count) == (["orders-0"], 0)
     interrupted.publish(WENT_ON)
     assert kept(interrupted) == [STRAY]
 
@@ -99,8 +99,8 @@ def test_an_image_with_another_registration_takes_all_roles_and_changes_no_file(
     fill(replicas)
     register(replicas, NEXT_EPOCH)
     replicas.publish(WENT_ON, partition_image(1))
-    assert not replicas.partition().usable
-    assert (directories(replicas), replicas.manager.following) == (["orders-0"], 0)
+    assert not replicas.partition().is_usable
+    assert (directories(replicas), replicas.manager.followed_count) == (["orders-0"], 0)
 
 
 def test_configs_that_have_changed_meanwhile_apply(replicas: Replicas) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from broker.replica.disk.log_directory import LogDirectory
-from broker.replica.loss_verdict import Saved
+from broker.replica.loss_verdict import SavedLogState
 from klamm.common.clock import SystemClock
 from klamm.common.ids import Offset, TopicPartition
 from klamm.storage.files import SystemFiles
@@ -44,8 +44,8 @@ def test_a_shutdown_waits_for_a_periodic_checkpoint(tmp_path: Path) -> None:
         assert files.begun.wait(DEADLINE_S)
         checkpoints.write(final)
         writing.result(DEADLINE_S)
-    assert checkpoints.read_high_watermarks() == {name: Saved(Offset(7))}
+    assert checkpoints.read_high_watermarks() == {name: SavedLogState(Offset(7))}
     checkpoints.write(periodic)
-    assert checkpoints.read_high_watermarks() == {name: Saved(Offset(7))}, (
+    assert checkpoints.read_high_watermarks() == {name: SavedLogState(Offset(7))}, (
         "nor if that thread begins late"
     )

@@ -18,7 +18,7 @@ from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.checkpoints import offsets_of
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.follower import PartitionResponse
-from broker.replica.loss_verdict import Saved
+from broker.replica.loss_verdict import SavedLogState
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.time_slices import TimeSlices
@@ -40,7 +40,7 @@ SHORT = pytest.mark.parametrize("code", REASONS)
 def create_waiting(replicas: Replicas) -> None:
     """Try again to create the partitions for which there was no room."""
     replicas.manager.retry_creations()
-    while replicas.manager._pending:
+    while replicas.manager._pending_partitions:
         replicas.manager.create_next()
 
 
@@ -60,14 +60,14 @@ def test_a_leader_refuses_records_until_there_is_space(
 ) -> None:
     replicas.publish(partition_image(replicas=(ME,)))
     leads = replicas.partition()
-    leads.append_as_leader(batch(b"first"), needs_in_sync=False)
+    leads.append_as_leader(batch(b"first"), requires_min_isr=False)
     files.fail("append", code, once=False)
     refused(leads)
     assert replicas.manager.shortage_message(REASONS[code])
     files.heal()
     replicas.clock.now_ms += SHORTAGE_MS
     assert not replicas.manager.shortage_message(REASONS[code])
-    done = leads.append_as_leader(batch(b"second"), needs_in_sync=False)
+    done = leads.append_as_leader(batch(b"second"), requires_min_isr=False)
     assert (done.base_offset, leads.high_watermark) == (1, 2)
 
 
@@ -77,7 +77,7 @@ async def test_a_broker_with_a_full_disk_syncs_its_logs_when_it_stops(
 ) -> None:
     """Once, it ended with an error before that."""
     replicas.publish(partition_image(replicas=(ME,)))
-    replicas.partition().append_as_leader(batch(b"first"), needs_in_sync=False)
+    replicas.partition().append_as_leader(batch(b"first"), requires_min_isr=False)
     running = asyncio.create_task(replicas.manager.run())
     await wait_until(lambda: files.exists(replicas.directory / HIGH_WATERMARKS))
     running.cancel()
@@ -133,7 +133,7 @@ def test_a_new_partition_is_created_when_there_is_space(
     create_waiting(replicas)
     for index in range(2):
         found = replicas.partition(index)
-        assert found.append_as_leader(batch(b"first"), needs_in_sync=False).base_offset == 0
+        assert found.append_as_leader(batch(b"first"), requires_min_isr=False).base_offset == 0
     assert not replicas.manager._partitions.unused()
     directories = {path.parent for path in files.snapshot()} - {replicas.directory}
     assert {path.name for path in directories} == {"orders-0", "orders-1"}
@@ -148,7 +148,7 @@ def test_records_that_cannot_be_flushed_are_not_acknowledged(
     files.fail("sync_directory", errno.EMFILE, once=False)
     refused(leads)
     files.heal()
-    assert leads.append_as_leader(batch(b"second"), needs_in_sync=False).base_offset == 1
+    assert leads.append_as_leader(batch(b"second"), requires_min_isr=False).base_offset == 1
     assert leads.log.flushed_offset == 2
 
 
@@ -176,7 +176,11 @@ async def test_the_last_segment_expires_when_there_is_space_for_a_new_one(
     leads.delete_before(Offset(2))
     files.fail("append", errno.ENOSPC, once=False)
     await expiry._expire(leads)
-    assert (leads.offline, leads.log_start_offset, leads.log.log_start_offset) == (None, 2, 0)
+    assert (leads.offline_reason, leads.log_start_offset, leads.log.log_start_offset) == (
+        None,
+        2,
+        0,
+    )
     files.heal()
     await expiry._expire(leads)
     assert (leads.log.log_start_offset, leads.log.end_offset) == (2, 2)
@@ -192,7 +196,7 @@ async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
     files.fail("append", errno.ENOSPC, path=PRODUCERS_SNAPSHOT)
     for recovery_point in (0, 1):
         await recovery_points._checkpoint_each(iter([leads]), TimeSlices(), storage)
-        assert (leads.offline, storage.checkpoint_files.recovery_point(leads.name)) == (
+        assert (leads.offline_reason, storage.checkpoint_files.recovery_point(leads.name)) == (
             None,
             recovery_point,
         )
@@ -204,13 +208,13 @@ async def test_a_failed_flush_in_the_background_is_repeated(
     """With `flush.ms`."""
     replicas.publish(partition_image(replicas=(ME,)), configs={"flush.ms": "10"})
     leads = replicas.partition()
-    leads.append_as_leader(batch(b"first"), needs_in_sync=False)
+    leads.append_as_leader(batch(b"first"), requires_min_isr=False)
     now_ms = replicas.clock.monotonic_ms() + 10
     assert leads.begins_flush(now_ms)
     files.fail("sync_directory", errno.EMFILE, once=False)
     await maintenance.flush(leads)
     files.heal()
-    assert leads.offline is None
+    assert leads.offline_reason is None
     assert leads.begins_flush(now_ms)
     assert not leads.begins_flush(now_ms)
 
@@ -241,7 +245,7 @@ async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
         with pytest.raises(ApiError, match="too many open files"):
             await read_log(held, max_timestamp_batch)
         held.expire()
-    assert held.offline is None
+    assert held.offline_reason is None
     append(again, b"3")
     assert await verification.verify_from(held, Offset(0), 1_000) == 3
 
@@ -304,8 +308,8 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert again.manager.shortage_message(DISK_FULL)
     await again.manager.checkpoints._write(offsets_of(again.manager))
     assert again.manager._log_directory.checkpoint_files.read_high_watermarks() == {
-        name: Saved(Offset(2)),
-        TopicPartition(TOPIC, 1): Saved(),
+        name: SavedLogState(Offset(2)),
+        TopicPartition(TOPIC, 1): SavedLogState(),
     }
     files.heal()
     running = asyncio.create_task(again.manager.run())

@@ -27,7 +27,7 @@ Work = Callable[[Replicas], Awaitable[None]]
 
 
 async def compact(replicas: Replicas) -> None:
-    if replicas.partition().usable:
+    if replicas.partition().is_usable:
         await replicas.manager._compaction.compact(replicas.partition())
 
 
@@ -42,7 +42,7 @@ def produce(replicas: Replicas) -> None:
         leader_epoch=Epoch(0),
         timestamp_ms=replicas.clock.wall_ms(),
     )
-    replicas.partition().append_as_leader(memoryview(bytearray(batch)), needs_in_sync=True)
+    replicas.partition().append_as_leader(memoryview(bytearray(batch)), requires_min_isr=True)
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def raising(error: Exception) -> Callable[..., NoReturn]:
 
 
 def failing(replicas: Replicas) -> float:
-    replicas.manager.show_gauges()
+    replicas.manager.update_gauges()
     return next(iter(metrics.BROKER_FAILED_UPKEEP.collect())).samples[0].value
 
 
@@ -106,7 +106,7 @@ async def test_a_log_that_was_being_changed_goes_offline(
         patch.setattr(owner, name, raising(ValueError("a bug")))
         for _ in range(2):
             await work(replicas)
-    assert "a bug" in (replicas.partition().offline or "")
+    assert "a bug" in (replicas.partition().offline_reason or "")
     assert (errors(caplog), failing(replicas)) == (1, 1)
     replicas.partition().on_time_passed(replicas.clock.now_ms)
     assert replicas.losses.reported[-1] == (0, None, True), "so that another replica leads"
@@ -146,5 +146,5 @@ async def test_an_error_of_the_disk_is_not_unexpected(
 ) -> None:
     monkeypatch.setattr(Segments, "detach", raising(StorageError("the disk has failed")))
     await expire(replicas)
-    assert replicas.partition().offline is not None
+    assert replicas.partition().offline_reason is not None
     assert failing(replicas) == 0

@@ -51,12 +51,12 @@ async def test_long_lists_are_parsed_outside_of_the_fetch_and_only_once() -> Non
     lists = {f"topic-{number}": long_list for number in range(100)}
     throttle = FollowerThrottle(NodeId(1), FakeClock())
     configure(throttle, lists)
-    changes = throttle.changes
+    changes = throttle.change_count
 
     before_s = time.thread_time()
     assert all({1, 2} <= set(throttled(throttle, topic)) for topic in lists)
     assert time.thread_time() - before_s < 0.1
 
-    await wait_until(lambda: throttle.changes > changes)  # This makes fetchers ask again.
+    await wait_until(lambda: throttle.change_count > changes)  # This makes fetchers ask again.
     configure(throttle, lists | {"other": "*"})
     assert all(throttled(throttle, topic) == [1, 2] for topic in lists)

@@ -16,13 +16,13 @@ from broker.replica.producer_state import (
     IncomingBatch,
     Marker,
     Producers,
-    appended,
     check,
     check_marker,
     check_transaction,
-    ended,
-    expired,
-    last_end,
+    last_marker_offset,
+    with_batch,
+    with_marker,
+    without_expired,
 )
 from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.errors import ErrorCode
@@ -63,9 +63,9 @@ def after(*events: IncomingBatch | Marker) -> Producers:
     table = NO_PRODUCERS
     for offset, event in enumerate(events, 10):
         if isinstance(event, Marker):
-            table = ended(table, event, Offset(offset), NOW_MS)
+            table = with_marker(table, event, Offset(offset), NOW_MS)
         else:
-            table = appended(table, event, Offset(offset), NOW_MS)
+            table = with_batch(table, event, Offset(offset), NOW_MS)
     return table
 
 
@@ -74,7 +74,7 @@ FENCED = ErrorCode.TRANSACTION_COORDINATOR_FENCED
 
 
 @pytest.mark.parametrize(
-    ("before", "now", "verified_at", "code"),
+    ("before", "now", "verification_guard", "code"),
     [
         ([], batch(), None, WRONG),
         ([], batch(), -1, ErrorCode.NONE),
@@ -92,10 +92,10 @@ FENCED = ErrorCode.TRANSACTION_COORDINATOR_FENCED
 def test_which_transactional_batches_are_accepted(
     before: list[IncomingBatch | Marker],
     now: IncomingBatch,
-    verified_at: int | None,
+    verification_guard: int | None,
     code: ErrorCode,
 ) -> None:
-    at = None if verified_at is None else Offset(verified_at)
+    at = None if verification_guard is None else Offset(verification_guard)
     assert check_transaction(after(*before), now, at) is code
 
 
@@ -132,12 +132,12 @@ def test_a_marker_does_not_change_the_sequence_number() -> None:
     assert check(table, batch(1)) is ErrorCode.INVALID_PRODUCER_EPOCH
     assert check(table, batch(1, epoch=2)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert check(table, batch(0, epoch=2)) is ErrorCode.NONE
-    assert last_end(table, PID) == 11
+    assert last_marker_offset(table, PID) == 11
 
 
 def test_open_transactions_do_not_expire() -> None:
-    assert PID in expired(after(batch()), NOW_MS + 100, 10)
-    assert PID not in expired(after(batch(), marker()), NOW_MS + 100, 10)
+    assert PID in without_expired(after(batch()), NOW_MS + 100, 10)
+    assert PID not in without_expired(after(batch(), marker()), NOW_MS + 100, 10)
 
 
 class ProducerLog:
@@ -174,7 +174,7 @@ class ProducerLog:
     def _append(self, data: bytes) -> None:
         ((header, batch),) = iter_batches(data)
         self.log.append(data)
-        self.memory.take(header, batch, NOW_MS)
+        self.memory.apply_batch(header, batch, NOW_MS)
 
     def cut(self, count: int) -> None:
         end = Offset(max(0, self.log.end_offset - count))
@@ -193,7 +193,7 @@ STEPS = st.lists(
 
 
 def facts(memory: ProducerStateManager) -> tuple[object, ...]:
-    return memory.table, list(memory.aborted), memory.first_unstable
+    return memory.table, list(memory.aborted), memory.first_unstable_offset
 
 
 @pytest.mark.slow
@@ -223,9 +223,11 @@ def test_open_and_aborted_transactions_are_those_in_the_log(
             assert restored.restore(data, world.log.epochs, NOW_MS) == world.log.end_offset
             assert facts(restored) == facts(fresh)
             began = [
-                producer.began_at for producer in fresh.table.values() if producer.began_at >= 0
+                producer.txn_first_offset
+                for producer in fresh.table.values()
+                if producer.txn_first_offset >= 0
             ]
-            assert fresh.first_unstable == min(began, default=None)
+            assert fresh.first_unstable_offset == min(began, default=None)
     finally:
         producer_state_manager.SAVE_INTERVAL_BATCHES = real
 
@@ -256,11 +258,11 @@ def test_a_transaction_ends_for_readers_when_its_marker_is_committed() -> None:
     world.end(2, is_commit=True)
     world.end(1, is_commit=True)
     memory = world.memory
-    assert memory.first_unstable == 0
+    assert memory.first_unstable_offset == 0
     memory.on_high_watermark(Offset(3))
-    assert memory.first_unstable == 0, "the next leader may not have the marker"
+    assert memory.first_unstable_offset == 0, "the next leader may not have the marker"
     memory.on_high_watermark(Offset(4))
-    assert memory.first_unstable is None
+    assert memory.first_unstable_offset is None
 
 
 def test_transactions_before_the_log_start_are_forgotten() -> None:
@@ -284,7 +286,7 @@ def test_a_truncation_does_not_reopen_a_transaction_of_an_expired_producer() -> 
     assert not world.memory.has_state
     world.log.append(empty_batch(Offset(2), Offset(2), Epoch(1)))
     world.cut(1)
-    assert world.memory.first_unstable is None
+    assert world.memory.first_unstable_offset is None
 
 
 def test_a_truncation_does_not_reopen_a_transaction_whose_marker_is_deleted() -> None:
@@ -296,7 +298,7 @@ def test_a_truncation_does_not_reopen_a_transaction_whose_marker_is_deleted() ->
     world.log.delete_before(Offset(2))
     world.write(2)
     state = world.memory.truncated(Offset(2), world.log, NOW_MS)
-    assert (list(state.table), state.first_unstable) == ([1], None)
+    assert (list(state.table), state.first_unstable_offset) == ([1], None)
 
 
 def test_a_transaction_ends_if_its_marker_is_deleted_between_two_pieces_of_a_replay() -> None:
@@ -305,12 +307,12 @@ def test_a_transaction_ends_if_its_marker_is_deleted_between_two_pieces_of_a_rep
     world.end(1, is_commit=True)
     world.log.roll()
     world.write(2)
-    state, start = world.memory.before(Offset(2), world.log)
+    state, start = world.memory.saved_state_before(Offset(2), world.log)
     pieces = state.replay_in_pieces(world.log, start, NOW_MS, piece_bytes=1, up_to=Offset(2))
     next(pieces)
     world.log.delete_before(Offset(2))
     list(pieces)
-    assert state.first_unstable is None
+    assert state.first_unstable_offset is None
 
 
 def test_a_truncation_keeps_no_sequence_number_whose_successor_was_compacted() -> None:
@@ -331,7 +333,7 @@ def test_a_snapshot_does_not_reopen_a_transaction_whose_marker_is_purged() -> No
     snapshot = world.memory.snapshot(world.log.epochs)
     restored = ProducerStateManager()
     start = restored.restore(snapshot, world.log.epochs, NOW_MS)
-    assert restored.first_unstable == 0
+    assert restored.first_unstable_offset == 0
 
     later = ProducerLog()
     later.log.append(empty_batch(Offset(0), Offset(1), Epoch(1), is_purged=True))
@@ -340,4 +342,7 @@ def test_a_snapshot_does_not_reopen_a_transaction_whose_marker_is_purged() -> No
     later.write(3)
     restored.replay(later.log, start, NOW_MS)
     assert restored.table == later.memory.table
-    assert (list(restored.aborted), restored.first_unstable) == (list(later.memory.aborted), 4)
+    assert (list(restored.aborted), restored.first_unstable_offset) == (
+        list(later.memory.aborted),
+        4,
+    )

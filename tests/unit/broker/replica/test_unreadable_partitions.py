@@ -85,7 +85,7 @@ def test_topics_whose_names_differ_only_in_case_do_not_share_a_directory(
 
 def test_a_deleted_partition_that_cannot_be_removed_yet_is_ignored(files: SimFiles) -> None:
     storage = storage_on(files)
-    doomed = storage.set_aside(NAMES[0], storage.load(CONFIG)[NAMES[0]])
+    doomed = storage.rename_for_deletion(NAMES[0], storage.load(CONFIG)[NAMES[0]])
     files.kill()
     files.fail("remove", errno.EROFS)
     assert set(storage_on(files).load(CONFIG)) == {NAMES[1]}

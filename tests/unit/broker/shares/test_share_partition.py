@@ -71,7 +71,7 @@ class PartitionLeader:
         self.replicas.publish(partition_image(isr=(ME,)))
         found = self.replicas.partition()
         for number in range(10):
-            found.append_as_leader(batch(b"%d" % number), needs_in_sync=False)
+            found.append_as_leader(batch(b"%d" % number), requires_min_isr=False)
         return await self.loaded(found)
 
     async def loaded(self, partition: Partition) -> SharePartition:
