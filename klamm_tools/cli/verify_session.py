@@ -178,7 +178,7 @@ class Session:
         metadata = self._check.metadata
         if not isinstance(metadata, MetadataCheck):
             return
-        for controller_id in sorted(metadata.history.missed_at):
+        for controller_id in sorted(metadata.history.stale_controller_ids):
             self._print_once(
                 f"A linearizable read at {self._name_controller(controller_id)} missed committed "
                 "metadata, so the check will fail."
@@ -193,9 +193,12 @@ class Session:
     def _show_progress(self) -> None:
         check = self._check
         if check.stop.is_set():
-            reread = sum(each.reader.reread_count for each in check.partitions)
-            left = sum(not each.is_finished for each in check.partitions)
-            progress = f"{reread:,} reread, {left} of {len(check.partitions)} partitions left"
+            reread_count = sum(partition.reader.reread_count for partition in check.partitions)
+            unfinished_count = sum(not partition.is_finished for partition in check.partitions)
+            progress = (
+                f"{reread_count:,} reread, "
+                f"{unfinished_count} of {len(check.partitions)} partitions left"
+            )
         else:
             progress = (
                 f"{check.acknowledged_count:,} acknowledged, {check.consumed_count:,} consumed"

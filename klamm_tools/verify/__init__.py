@@ -7,7 +7,7 @@ metadata check, it needs only Kafka's protocol, so it also works against Apache 
     topic             creates that topic, and defines the format of its records
     producer          writes numbered records to one partition, with librdkafka
     reader            consumes one partition during the run, and rereads its replicas at the end
-    links             sends the reader's requests
+    connections       sends the reader's requests
     epochs            asks all nodes whether the leader of that final read has been replaced
     access            waits out a controller failover while the check starts
     metadata_check    makes numbered changes to the topic's configs, and reads them back

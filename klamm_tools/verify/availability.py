@@ -45,7 +45,7 @@ class Availability:
         self._leader_id: int | None = None
         self._change: LeaderChange | None = None
         """A leader change that will be reported with the next success."""
-        self._pause = range(0)
+        self._longest_unreported_pause = range(0)
         """The longest pause since the leader was last confirmed."""
         self._ended: list[Interruption] = []
 
@@ -55,13 +55,15 @@ class Availability:
             self.on_leader(leader_id)
         if self._last_success_ms is not None:
             pause = range(self._last_success_ms, now_ms)
-            if min(len(pause), len(self._pause)) >= self._threshold_ms:
+            if min(len(pause), len(self._longest_unreported_pause)) >= self._threshold_ms:
                 self.flush()  # Otherwise the longer pause would hide the shorter one.
-            self._pause = max(pause, self._pause, key=len)
+            self._longest_unreported_pause = max(pause, self._longest_unreported_pause, key=len)
             self._longest_ended_ms = max(self._longest_ended_ms, len(pause))
         self._last_success_ms = now_ms
         if self._change is not None:
-            if self._pause:  # Before the first success, there was nothing to interrupt.
+            if (
+                self._longest_unreported_pause
+            ):  # Before the first success, there was nothing to interrupt.
                 self._report(self._change)
             self._change = None
         elif leader_id is not None:
@@ -100,16 +102,16 @@ class Availability:
 
     def flush(self) -> None:
         """Report the last pause if it was long, without waiting for a leader change."""
-        if len(self._pause) >= self._threshold_ms:
+        if len(self._longest_unreported_pause) >= self._threshold_ms:
             self._report(None)
-        self._pause = range(0)
+        self._longest_unreported_pause = range(0)
 
     def _report(self, change: LeaderChange | None) -> None:
         interruption = Interruption(
             state=State.ENDED,
-            start_ms=self._pause.start,
-            duration_ms=len(self._pause),
+            start_ms=self._longest_unreported_pause.start,
+            duration_ms=len(self._longest_unreported_pause),
             leader_change=change,
         )
         self._ended.append(interruption)
-        self._pause = range(0)
+        self._longest_unreported_pause = range(0)

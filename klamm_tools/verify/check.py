@@ -74,9 +74,9 @@ class PartitionCheck:
         """Send and consume records until `stop` is set, then reread the partition."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                consuming = tasks.create_task(self.reader.consume(self.availability.on_leader))
+                consumer_task = tasks.create_task(self.reader.consume(self.availability.on_leader))
                 await self._producer.run(self._options.send_interval_s, stop)
-                consuming.cancel()
+                consumer_task.cancel()
             # If the last record is still waiting, its pause lasts until the marker is acknowledged.
             if self.history.sent - 1 in self.history.acknowledged:
                 self.availability.on_finished()
@@ -151,16 +151,16 @@ class Check:
     async def run(self) -> None:
         """Send traffic until `stop` is set. Return when every final read has ended."""
         async with asyncio.TaskGroup() as tasks:
-            probing = tasks.create_task(self._probe_quorum())
-            running = [tasks.create_task(each.run(self.stop)) for each in self.partitions]
+            probe_task = tasks.create_task(self._probe_quorum())
+            partition_tasks = [tasks.create_task(check.run(self.stop)) for check in self.partitions]
             if isinstance(self.metadata, MetadataCheck):
                 await self.metadata.run(self.stop, self.options.recovery_timeout_s)
                 if self.metadata.findings().is_topic_lost:  # It cannot recover.
-                    for partition, task in zip(self.partitions, running, strict=True):
+                    for partition, task in zip(self.partitions, partition_tasks, strict=True):
                         partition.reader.obstacle = "The topic is gone"
                         task.cancel()
-            await asyncio.wait(running)
-            probing.cancel()
+            await asyncio.wait(partition_tasks)
+            probe_task.cancel()
 
     async def _probe_quorum(self) -> None:
         if self._controllers is None:

@@ -29,7 +29,7 @@ async def latest_leader_epoch(
     ]
     if controllers is not None:
         queries.append(_epoch_from_quorum(controllers, topic, partition))
-    return max(await asyncio.gather(*map(_unless_unreachable, queries)))
+    return max(await asyncio.gather(*map(_epoch_or_unknown, queries)))
 
 
 async def _epoch_from_broker(server: str, topic: Topic, partition: int) -> int:
@@ -42,14 +42,14 @@ async def _epoch_from_broker(server: str, topic: Topic, partition: int) -> int:
 async def _epoch_from_quorum(controllers: ControllerApi, topic: Topic, partition: int) -> int:
     response = await quorum_probe.read(controllers, topic.name, round(TIMEOUT_S * 1_000))
     epochs = {
-        partition.partition: partition.leader_epoch
-        for each in response.topics
-        for partition in each.partitions
+        described.partition: described.leader_epoch
+        for described_topic in response.topics
+        for described in described_topic.partitions
     }
     return epochs.get(partition, NO_EPOCH)
 
 
-async def _unless_unreachable(query: Awaitable[int]) -> int:
+async def _epoch_or_unknown(query: Awaitable[int]) -> int:
     try:
         async with asyncio.timeout(TIMEOUT_S):
             return await query

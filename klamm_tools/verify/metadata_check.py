@@ -22,15 +22,15 @@ from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC
 from klamm_tools.verify import quorum_probe
 from klamm_tools.verify.metadata_history import (
+    LatestChanges,
     MetadataFindings,
     MetadataHistory,
-    Missed,
-    Numbers,
-    Reading,
+    MissedChanges,
+    ReadResult,
 )
 from klamm_tools.verify.topic import Topic
 
-KEYS = ("delete.retention.ms", "file.delete.delay.ms")
+CONFIG_KEYS = ("delete.retention.ms", "file.delete.delay.ms")
 """The configs for even and odd changes. Neither has an effect on a topic that deletes nothing."""
 
 CHANGE_INTERVAL_S = 1.0
@@ -71,14 +71,14 @@ class MetadataCheck:
     async def run(self, stop: asyncio.Event, recovery_timeout_s: float) -> None:
         """Make changes until `stop` is set, then try the final read for `recovery_timeout_s`."""
         async with asyncio.TaskGroup() as tasks:
-            changing = tasks.create_task(self._keep_changing())
-            reading = tasks.create_task(self._keep_reading())
+            changing = tasks.create_task(self._change_loop())
+            result = tasks.create_task(self._read_loop())
             await stop.wait()
             changing.cancel()
-            reading.cancel()
+            result.cancel()
         try:
             async with asyncio.timeout(recovery_timeout_s):
-                await self._finish()
+                await self._final_read()
         except TimeoutError:
             self.obstacle = self.obstacle or _NO_RESPONSE
         else:
@@ -91,7 +91,7 @@ class MetadataCheck:
             return self.history.findings()
         return self.history.findings(self.obstacle or "The final read was interrupted")
 
-    async def _keep_changing(self) -> None:
+    async def _change_loop(self) -> None:
         while True:
             # Errors are expected while the user breaks things. The probe reports the outage, and
             # the progress line shows how many changes have been acknowledged.
@@ -100,35 +100,35 @@ class MetadataCheck:
                 await self._read()
             await asyncio.sleep(CHANGE_INTERVAL_S)
 
-    async def _keep_reading(self) -> None:
+    async def _read_loop(self) -> None:
         self._controllers.controllers.discovery.refresh_soon()  # The user may have named only one.
         connections = self._controllers.controllers.connections
         async with asyncio.TaskGroup() as reads:
             for turn in count():
                 addresses = connections.addresses
                 node = connections.node(addresses[turn % len(addresses)])
-                reads.create_task(self._read_at(node))
+                reads.create_task(self._read_from_controller(node))
                 await asyncio.sleep(READ_INTERVAL_S)
 
-    async def _read_at(self, node: Node) -> None:
+    async def _read_from_controller(self, node: Node) -> None:
         """Read from this controller and no other, even if it is frozen. A deposed leader that
         wakes up must not answer the reads that have waited for it from its old metadata."""
         expected = self.history.expected
         request = quorum_probe.request(self._topic.name)
         with suppress(grpc.aio.AioRpcError, KlammError):  # The probe reports outages.
             response = await node.metadata.DescribeTopics(request, timeout=READ_TIMEOUT_S)
-            self.history.on_read(expected, self._reading(response))
+            self.history.on_read(expected, self._parse_response(response))
 
-    async def _finish(self) -> None:
+    async def _final_read(self) -> None:
         while True:
             try:
-                reading, missed = await self._read()
+                result, missed = await self._read()
                 if missed.is_topic_missing:
                     self.history.on_topic_lost()
                 # Only another change tells a loss from a stale read. And without any acknowledged
                 # change, the read has proven nothing.
-                elif missed.is_anything or not self.history.acknowledged:
-                    await self._change(reading, missed)
+                elif missed.has_any or not self.history.acknowledged:
+                    await self._change(result, missed)
                     await self._read()
             except KlammError as error:
                 self.obstacle = _reason(error)
@@ -136,42 +136,44 @@ class MetadataCheck:
                 return
             await asyncio.sleep(RETRY_BACKOFF_S)
 
-    async def _read(self) -> tuple[Reading, Missed]:
+    async def _read(self) -> tuple[ReadResult, MissedChanges]:
         """Read from the next controller. The client skips those that do not respond."""
         self._controllers.controllers.connections.try_another()
         expected = self.history.expected
-        reading = self._reading(await quorum_probe.read(self._controllers, self._topic.name))
-        return reading, self.history.on_read(expected, reading)
+        result = self._parse_response(await quorum_probe.read(self._controllers, self._topic.name))
+        return result, self.history.on_read(expected, result)
 
-    def _reading(self, response: metadata.DescribeTopicsResponse) -> Reading:
+    def _parse_response(self, response: metadata.DescribeTopicsResponse) -> ReadResult:
         header = response.header
         # The client also accepts a controller that has no uid yet, which proves nothing.
         if header.cluster_uid != self._topic.brokers.identity.cluster_uid:
             raise WrongClusterError("A controller of another cluster responded")
-        return Reading(header.responder_id, header.offset, self._numbers(response))
+        return ReadResult(header.responder_id, header.offset, self._numbers(response))
 
-    def _numbers(self, response: metadata.DescribeTopicsResponse) -> Numbers | None:
+    def _numbers(self, response: metadata.DescribeTopicsResponse) -> LatestChanges | None:
         """The changes in a response, or None if the topic is gone. A producer may have created
         another topic with the same name since then."""
         for topic in response.topics:
             if topic.topic_id == self._topic.topic_id.bytes:
-                values = (topic.configs.get(key, "") for key in KEYS)
-                return Numbers(*(int(value) if value.isdecimal() else 0 for value in values))
+                values = (topic.configs.get(key, "") for key in CONFIG_KEYS)
+                return LatestChanges(*(int(value) if value.isdecimal() else 0 for value in values))
         return None
 
-    async def _change(self, reading: Reading, missed: Missed) -> None:
-        """Make the next change, provided that the topic exists and is as `reading` found it."""
+    async def _change(self, result: ReadResult, missed: MissedChanges) -> None:
+        """Make the next change, provided that the topic exists and is as `result` found it."""
         if missed.is_topic_missing:
             return
         number = self.history.next_number
         request = self._request(number)
-        request.if_unchanged_since = reading.offset
+        request.if_unchanged_since = result.offset
         await self._alter(request, CHANGE_TIMEOUT_MS)
         self.history.on_acknowledged(number, missed)
 
     def _request(self, number: int) -> admin.IncrementalAlterConfigsRequest:
         alteration = admin.AlterConfig(
-            key=KEYS[number % 2], operation=admin.ALTER_CONFIG_OPERATION_SET, value=str(number)
+            key=CONFIG_KEYS[number % 2],
+            operation=admin.ALTER_CONFIG_OPERATION_SET,
+            value=str(number),
         )
         resource = admin.AlterConfigResource(
             resource_type=CONFIG_RESOURCE_TYPE_TOPIC,

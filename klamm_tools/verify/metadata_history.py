@@ -22,7 +22,7 @@ from typing import NamedTuple
 from klamm_tools.verify.number_set import NumberSet
 
 
-class Numbers(NamedTuple):
+class LatestChanges(NamedTuple):
     """The latest even and odd change, so that `number % 2` is an index. 0 stands for none."""
 
     even: int = 0
@@ -32,21 +32,21 @@ class Numbers(NamedTuple):
 class Expected(NamedTuple):
     """What a read must contain, given everything that had finished before it began."""
 
-    numbers: Numbers
+    numbers: LatestChanges
     offset: int
 
 
-class Reading(NamedTuple):
+class ReadResult(NamedTuple):
     """The response to a linearizable read."""
 
     controller_id: int
     offset: int
     """The end offset of the metadata in the response."""
-    numbers: Numbers | None
+    numbers: LatestChanges | None
     """None if the read did not find the topic."""
 
 
-class Missed(NamedTuple):
+class MissedChanges(NamedTuple):
     """The changes that one read should have contained, but did not."""
 
     even: range
@@ -54,7 +54,7 @@ class Missed(NamedTuple):
     is_topic_missing: bool
 
     @property
-    def is_anything(self) -> bool:
+    def has_any(self) -> bool:
         return bool(self.even or self.odd or self.is_topic_missing)
 
 
@@ -86,13 +86,13 @@ class MetadataHistory:
     def __init__(self) -> None:
         self.acknowledged = 0
         """How many changes have been acknowledged."""
-        self.missed_at: set[int] = set()
+        self.stale_controller_ids: set[int] = set()
         """The controllers at which a read has missed something. If any has, the check will fail."""
-        self._numbers = Numbers()
+        self._numbers = LatestChanges()
         self._offset = 0
-        self._reads_behind = 0
+        self._stale_offset_reads = 0
         """How many reads had too low an offset, although they missed none of the changes."""
-        self._misses = Counter[Missed]()
+        self._misses = Counter[MissedChanges]()
         self._lost: set[int] = set()
         self._is_topic_lost = False
 
@@ -106,36 +106,36 @@ class MetadataHistory:
         """What a read that begins now must contain."""
         return Expected(self._numbers, self._offset)
 
-    def on_read(self, expected: Expected, reading: Reading) -> Missed:
+    def on_read(self, expected: Expected, result: ReadResult) -> MissedChanges:
         """Judge a linearizable read.
 
         Args:
             expected: The value of `self.expected` before the read was sent.
             reading: What the read returned.
         """
-        even, odd = reading.numbers or Numbers()
-        missed = Missed(
+        even, odd = result.numbers or LatestChanges()
+        missed = MissedChanges(
             even=range(expected.numbers.even, even, -2),
             odd=range(expected.numbers.odd, odd, -2),
-            is_topic_missing=reading.numbers is None,
+            is_topic_missing=result.numbers is None,
         )
-        if missed.is_anything:
+        if missed.has_any:
             self._misses[missed] += 1
-            self.missed_at.add(reading.controller_id)
-        elif reading.offset < expected.offset:
-            self._reads_behind += 1
-            self.missed_at.add(reading.controller_id)
-        self._offset = max(self._offset, reading.offset)
+            self.stale_controller_ids.add(result.controller_id)
+        elif result.offset < expected.offset:
+            self._stale_offset_reads += 1
+            self.stale_controller_ids.add(result.controller_id)
+        self._offset = max(self._offset, result.offset)
         if self.next_number in (even, odd):  # Its acknowledgement is late, or will never arrive.
             self._expect(self.next_number)
         return missed
 
-    def on_acknowledged(self, number: int, missed: Missed) -> None:
+    def on_acknowledged(self, number: int, missed: MissedChanges) -> None:
         """Record a change. `missed` is the result of the read that it was conditional on."""
         self.acknowledged += 1
         self._expect(number)
         self._lost.update(missed.even, missed.odd)
-        if missed.is_anything:
+        if missed.has_any:
             # The log itself has become shorter, so the reads that follow are not stale.
             self._offset = 0
 
@@ -152,12 +152,12 @@ class MetadataHistory:
         return MetadataFindings(
             acknowledged=self.acknowledged,
             lost=NumberSet(range(number, number + 1) for number in self._lost),
-            stale_reads=stale_reads + self._reads_behind,
+            stale_reads=stale_reads + self._stale_offset_reads,
             is_topic_lost=self._is_topic_lost,
             not_judged=not_judged,
         )
 
-    def _is_lost(self, missed: Missed) -> bool:
+    def _is_lost(self, missed: MissedChanges) -> bool:
         if missed.is_topic_missing and not self._is_topic_lost:
             return False
         return all(number in self._lost for number in chain(missed.even, missed.odd))

@@ -16,7 +16,7 @@ from klamm_tools.admin_client.producer_consumer import Producer, client_config, 
 from klamm_tools.verify.topic import CLIENT_ID, RECORD_KEY, Topic
 from klamm_tools.verify.verdict import Acks, History
 
-PENDING_RECORDS_MAX = 100
+IN_FLIGHT_RECORDS_MAX = 100
 """Sending stops while this many records are waiting for their acknowledgements."""
 
 DRAIN_S = 2.0
@@ -78,8 +78,8 @@ class NumberedProducer:
             "enable.idempotence": acks is Acks.ALL,
         }
         self._client: Producer | None = None
-        self._pending = 0
-        self._pending_max = 1
+        self._in_flight = 0
+        self._in_flight_max = 1
         self._error: KafkaError | None = None
 
     async def run(self, interval_s: float, stop: asyncio.Event) -> None:
@@ -97,7 +97,7 @@ class NumberedProducer:
                 await self.close()
                 await asyncio.sleep(RESTART_BACKOFF_S)
         deadline_s = time.monotonic() + DRAIN_S
-        while self._pending and self._error is None and time.monotonic() < deadline_s:
+        while self._in_flight and self._error is None and time.monotonic() < deadline_s:
             await asyncio.sleep(interval_s)
             self._poll()
 
@@ -112,14 +112,14 @@ class NumberedProducer:
     def _start_client(self) -> None:
         self._client = Producer(self._config)
         self._error = None
-        self._pending = 0
+        self._in_flight = 0
         # A broker may accept any sequence number from a producer that it does not know yet. If it
         # rejected the first batch, the second could overtake it, so the first is sent alone.
-        self._pending_max = 1
+        self._in_flight_max = 1
 
     def _send(self) -> None:
         assert self._client is not None
-        if self._pending >= self._pending_max:
+        if self._in_flight >= self._in_flight_max:
             return
         number = self._history.sent
         try:
@@ -134,7 +134,7 @@ class NumberedProducer:
             self._error = error.args[0]
         else:
             self._history.sent += 1
-            self._pending += 1
+            self._in_flight += 1
 
     def _poll(self) -> None:
         assert self._client is not None
@@ -144,10 +144,10 @@ class NumberedProducer:
             self._error = kafka_error(error)
 
     def _on_delivery(self, number: int, error: KafkaError | None, _message: Message) -> None:
-        self._pending -= 1
+        self._in_flight -= 1
         if error is not None:
             self._error = self._error or error
             return
-        self._pending_max = PENDING_RECORDS_MAX
+        self._in_flight_max = IN_FLIGHT_RECORDS_MAX
         self._history.acknowledged.add(number)
         self._on_acknowledged()

@@ -14,9 +14,9 @@ from klamm_tools.admin_client import offsets
 from klamm_tools.admin_client.controllers import ControllerApi
 from klamm_tools.admin_client.kafka_client import by_partition
 from klamm_tools.admin_client.records import Fetched, decode_batches
+from klamm_tools.verify.connections import ReplicaConnections
 from klamm_tools.verify.epochs import latest_leader_epoch
-from klamm_tools.verify.links import Links
-from klamm_tools.verify.replicas import Digest, Fault, Replicas, ReplicaState
+from klamm_tools.verify.replicas import Digest, ReplicaFault, Replicas, ReplicaState
 from klamm_tools.verify.topic import MARKER_KEY, Topic, record_number
 from klamm_tools.verify.verdict import Audit, Findings, History
 
@@ -58,24 +58,24 @@ class PartitionReader:
             # Errors are expected while the user breaks things. The progress line shows how far the
             # consumer has come, and an error that persists is reported by `reread`.
             with suppress(KlammError):
-                async with self._links(CONSUME_TIMEOUT_S) as links:
+                async with self._connect(CONSUME_TIMEOUT_S) as connections:
                     # A leader without new records may have been deposed, so it is looked up again.
-                    while await self._consume_once(links):
-                        on_leader(links.leader_id)
+                    while await self._consume_once(connections):
+                        on_leader(connections.leader_id)
                         await asyncio.sleep(CONSUME_INTERVAL_S)
             await asyncio.sleep(RETRY_BACKOFF_S)
 
-    async def _consume_once(self, links: Links) -> bool:
+    async def _consume_once(self, connections: ReplicaConnections) -> bool:
         """Fetch from the current position, and return whether there were any records."""
         try:
-            batches = await links.fetch(links.leader_id, self._position)
+            batches = await connections.fetch(connections.leader_id, self._position)
         except CorruptBatchError:
-            self.replicas.on_fault(links.leader_id, Fault.DAMAGED)
+            self.replicas.on_fault(connections.leader_id, ReplicaFault.DAMAGED)
             raise
         except ApiError as error:
             if error.code is ErrorCode.OFFSET_OUT_OF_RANGE:  # The log was truncated.
-                partition = TopicPartition(links.topic, links.partition)
-                ends = await offsets.find(links.client, [partition], offsets.Timestamp.LATEST)
+                partition = TopicPartition(connections.topic, connections.partition)
+                ends = await offsets.find(connections.client, [partition], offsets.Timestamp.LATEST)
                 self._position = ends.get(partition, self._position)
             raise
         fetched = decode_batches(batches, self._position)
@@ -98,28 +98,28 @@ class PartitionReader:
             async with asyncio.timeout(timeout_s) as timeout:
                 deadline = _Deadline(timeout, timeout_s)
                 while True:
-                    if await self._attempt(on_marker, deadline):
+                    if await self._try_reread(on_marker, deadline):
                         return
                     await asyncio.sleep(RETRY_BACKOFF_S)
         except TimeoutError:
             self.replicas.on_timeout()
             self.obstacle = self.obstacle or f"No response within {timeout_s:g} s"
 
-    async def _attempt(self, on_marker: Callable[[int], None], deadline: "_Deadline") -> bool:
+    async def _try_reread(self, on_marker: Callable[[int], None], deadline: "_Deadline") -> bool:
         """Try all steps with one leader, and return whether they succeeded."""
         try:
-            async with self._links(REREAD_TIMEOUT_S) as links:
-                self._on_metadata(links)
-                log_offsets = await links.write_marker()
-                on_marker(links.leader_id)
-                await self._check_still_leader(links)
+            async with self._connect(REREAD_TIMEOUT_S) as connections:
+                self._on_metadata(connections)
+                log_offsets = await connections.write_marker()
+                on_marker(connections.leader_id)
+                await self._check_still_leader(connections)
                 digest = Digest(log_offsets)
                 try:
-                    await self._audit_leader(links, digest, deadline)
+                    await self._audit_leader(connections, digest, deadline)
                 except CorruptBatchError:
-                    self._on_damage(links.leader_id)
+                    self._on_damage(connections.leader_id)
                     return False
-                await self._compare_followers(links, digest, deadline)
+                await self._compare_followers(connections, digest, deadline)
         except KlammError as error:
             self.obstacle = _reason(error)
             self.replicas.on_leader_lost()
@@ -127,20 +127,22 @@ class PartitionReader:
         self.obstacle = None
         return True
 
-    async def _check_still_leader(self, links: Links) -> None:
+    async def _check_still_leader(self, connections: ReplicaConnections) -> None:
         latest = await latest_leader_epoch(self._topic, self._partition, self._controllers)
-        if latest > links.epoch:
-            why = f"broker-{links.leader_id} is no longer the leader"
+        if latest > connections.epoch:
+            why = f"broker-{connections.leader_id} is no longer the leader"
             raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, why)
 
-    async def _audit_leader(self, links: Links, digest: Digest, deadline: "_Deadline") -> None:
+    async def _audit_leader(
+        self, connections: ReplicaConnections, digest: Digest, deadline: "_Deadline"
+    ) -> None:
         """Read the leader's log into `digest`, and set `findings`. Raises KlammError."""
         marker_offset = digest.offsets[-1]
         audit = Audit(self._history)
         count = 0
         has_marker = False
         while not digest.is_complete:
-            batches = await self._fetch(links, links.leader_id, digest, deadline)
+            batches = await self._fetch(connections, connections.leader_id, digest, deadline)
             for header, batch in iter_batches(batches):
                 fetched = decode_batches(batch, digest.offsets.start)
                 numbers = _numbers(fetched)
@@ -154,33 +156,35 @@ class PartitionReader:
         # A loss stays proven, even if a later leader has the records.
         if self.findings is None or not self.findings.lost:
             self.findings = audit.findings()
-        self.replicas.on_read(links.leader_id, ReplicaState.INTACT)
+        self.replicas.on_read(connections.leader_id, ReplicaState.INTACT)
         self.obstacle = None
 
-    async def _compare_followers(self, links: Links, leader: Digest, deadline: "_Deadline") -> None:
+    async def _compare_followers(
+        self, connections: ReplicaConnections, leader: Digest, deadline: "_Deadline"
+    ) -> None:
         """Return once every live member of the ISR has been found equal to the leader.
 
         Raises:
             KlammError: The leader does not respond, or its epoch has ended.
         """
         while True:
-            links = await links.refreshed()
-            self._on_metadata(links)
+            connections = await connections.refreshed()
+            self._on_metadata(connections)
             if not self.replicas.unsettled_ids:
                 return
             for broker_id in self.replicas.unsettled_ids:
-                await self._compare_follower(links, broker_id, leader, deadline)
+                await self._compare_follower(connections, broker_id, leader, deadline)
             if self.replicas.unsettled_ids:
                 await asyncio.sleep(RETRY_BACKOFF_S)
 
     async def _compare_follower(
-        self, links: Links, broker_id: int, leader: Digest, deadline: "_Deadline"
+        self, connections: ReplicaConnections, broker_id: int, leader: Digest, deadline: "_Deadline"
     ) -> None:
         digest = Digest(leader.offsets)
         try:
             progress_s = time.monotonic()
             while not digest.is_complete:
-                if await self._fetch(links, broker_id, digest, deadline):
+                if await self._fetch(connections, broker_id, digest, deadline):
                     progress_s = time.monotonic()
                 elif time.monotonic() - progress_s >= FOLLOWER_WAIT_S:
                     raise UnreachableError("It has not reached the marker")
@@ -197,15 +201,15 @@ class PartitionReader:
                 self.obstacle = f"broker-{broker_id} is in sync, but differs from the leader"
 
     async def _fetch(
-        self, links: Links, broker_id: int, digest: Digest, deadline: "_Deadline"
+        self, connections: ReplicaConnections, broker_id: int, digest: Digest, deadline: "_Deadline"
     ) -> bytes | memoryview:
         """Add a replica's next batches to `digest`, and return them; empty if there are none."""
         offset = digest.next_offset
         try:
-            batches = await links.fetch(broker_id, offset)
+            batches = await connections.fetch(broker_id, offset)
         except ApiError as error:
             if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                self.replicas.on_fault(broker_id, Fault.REFUSED)
+                self.replicas.on_fault(broker_id, ReplicaFault.REFUSED)
             raise
         digest.add(batches)
         if digest.next_offset <= offset:
@@ -214,15 +218,17 @@ class PartitionReader:
         deadline.on_progress(broker_id, digest)
         return batches
 
-    def _on_metadata(self, links: Links) -> None:
-        self.replicas.on_metadata(assigned=links.assigned, isr=links.isr, live=links.live.keys())
+    def _on_metadata(self, connections: ReplicaConnections) -> None:
+        self.replicas.on_metadata(
+            assigned=connections.assigned, isr=connections.isr, live=connections.live_brokers.keys()
+        )
 
     def _on_damage(self, broker_id: int) -> None:
         self.replicas.on_read(broker_id, ReplicaState.DAMAGED)
         self.obstacle = f"broker-{broker_id} is in sync, but its copy is damaged"
 
     @asynccontextmanager
-    async def _links(self, timeout_s: float) -> AsyncIterator[Links]:
+    async def _connect(self, timeout_s: float) -> AsyncIterator[ReplicaConnections]:
         """Look up the leader. Each call asks another broker, since one may have stale metadata."""
         self._servers.rotate()
         name = self._topic.name
@@ -235,7 +241,7 @@ class PartitionReader:
             described = by_partition(metadata.topics).get(TopicPartition(name, self._partition))
             if described is not None:
                 self.replicas.on_assigned(described.replica_nodes)
-            yield Links.of(client, metadata, name, self._partition)
+            yield ReplicaConnections.from_metadata(client, metadata, name, self._partition)
 
 
 class _Deadline:
@@ -244,16 +250,16 @@ class _Deadline:
     def __init__(self, timeout: asyncio.Timeout, timeout_s: float) -> None:
         self._timeout = timeout
         self._timeout_s = timeout_s
-        self._first_end: int | None = None
-        self._furthest: dict[int, int] = {}
+        self._first_end_offset: int | None = None
+        self._max_offsets: dict[int, int] = {}
 
     def on_progress(self, broker_id: int, digest: Digest) -> None:
         # Every attempt adds a marker, so counting the later markers could extend it forever.
-        if self._first_end is None:
-            self._first_end = digest.offsets.stop
-        offset = min(digest.next_offset, self._first_end)
-        if offset > self._furthest.get(broker_id, 0) and not self._timeout.expired():
-            self._furthest[broker_id] = offset
+        if self._first_end_offset is None:
+            self._first_end_offset = digest.offsets.stop
+        offset = min(digest.next_offset, self._first_end_offset)
+        if offset > self._max_offsets.get(broker_id, 0) and not self._timeout.expired():
+            self._max_offsets[broker_id] = offset
             self._timeout.reschedule(asyncio.get_running_loop().time() + self._timeout_s)
 
 

@@ -26,7 +26,7 @@ class ReplicaState(StrEnum):
     DOWN = "down"
 
 
-class Fault(StrEnum):
+class ReplicaFault(StrEnum):
     """Something that is reported even if the replica is intact in the end."""
 
     DAMAGED = "damaged"
@@ -36,9 +36,12 @@ class Fault(StrEnum):
     Klamm broker notice damage. It also happens if the broker has lost its controller session."""
 
 
-BAD = {ReplicaState.DAMAGED: Fault.DAMAGED, ReplicaState.DIFFERENT: Fault.DIFFERENT}
+FAULT_BY_BAD_STATE = {
+    ReplicaState.DAMAGED: ReplicaFault.DAMAGED,
+    ReplicaState.DIFFERENT: ReplicaFault.DIFFERENT,
+}
 
-EXEMPT = frozenset({ReplicaState.OUT_OF_SYNC, ReplicaState.DOWN})
+EXEMPT_STATES = frozenset({ReplicaState.OUT_OF_SYNC, ReplicaState.DOWN})
 """The states of replicas that need not be read."""
 
 
@@ -49,7 +52,7 @@ class Replica:
     broker_id: int
     state: ReplicaState = ReplicaState.UNREAD
     """The latest state."""
-    fault: Fault | None = None
+    fault: ReplicaFault | None = None
     is_still_bad: bool = False
     """Whether the last two reads both found it bad, and it has stayed in the ISR."""
     violates: bool = False
@@ -57,7 +60,7 @@ class Replica:
 
     @property
     def is_settled(self) -> bool:
-        return self.state is ReplicaState.INTACT or self.state in EXEMPT
+        return self.state is ReplicaState.INTACT or self.state in EXEMPT_STATES
 
 
 class Replicas:
@@ -92,19 +95,19 @@ class Replicas:
                 self._set(replica, ReplicaState.DOWN)
             elif broker_id not in isr:
                 self._set(replica, ReplicaState.OUT_OF_SYNC)
-            elif replica.state in EXEMPT or broker_id not in self._by_id:
+            elif replica.state in EXEMPT_STATES or broker_id not in self._by_id:
                 self._set(replica, ReplicaState.UNREAD)
 
     def on_read(self, broker_id: int, state: ReplicaState) -> None:
         """Record the result of reading a replica that the latest metadata showed in the ISR."""
         replica = self._get(broker_id)
-        fault = BAD.get(state, replica.fault)
-        is_still_bad = state in BAD and replica.state in BAD
+        fault = FAULT_BY_BAD_STATE.get(state, replica.fault)
+        is_still_bad = state in FAULT_BY_BAD_STATE and replica.state in FAULT_BY_BAD_STATE
         self._by_id[broker_id] = replace(
             replica, state=state, fault=fault, is_still_bad=is_still_bad
         )
 
-    def on_fault(self, broker_id: int, fault: Fault) -> None:
+    def on_fault(self, broker_id: int, fault: ReplicaFault) -> None:
         """Record a fault for the report, unless the replica has one. It decides nothing."""
         replica = self._get(broker_id)
         self._by_id[broker_id] = replace(replica, fault=replica.fault or fault)
@@ -112,7 +115,7 @@ class Replicas:
     def on_leader_lost(self) -> None:
         """Forget the reads so far. The next leader's log may differ, and so may its ISR."""
         for replica in self.all:
-            if replica.state not in EXEMPT:
+            if replica.state not in EXEMPT_STATES:
                 self._set(replica, ReplicaState.UNREAD)
 
     def on_timeout(self) -> None:

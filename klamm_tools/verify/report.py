@@ -9,7 +9,7 @@ from klamm.common.formatting import format_count, join_names
 from klamm_tools.verify.availability import Interruption, State
 from klamm_tools.verify.metadata_history import MetadataFindings, NotChecked
 from klamm_tools.verify.number_set import NumberSet
-from klamm_tools.verify.replicas import Fault, Replica, ReplicaState
+from klamm_tools.verify.replicas import Replica, ReplicaFault, ReplicaState
 from klamm_tools.verify.verdict import (
     Acks,
     Findings,
@@ -31,9 +31,9 @@ RANGES_SHOWN_MAX = 3
 """How many ranges of lost records the text lists for a partition. The JSON lists all of them."""
 
 _FAULTS = {
-    Fault.DAMAGED: "served damaged records",
-    Fault.DIFFERENT: "served other records than the leader",
-    Fault.REFUSED: "refused to serve its copy, as a broker does when it finds damage or "
+    ReplicaFault.DAMAGED: "served damaged records",
+    ReplicaFault.DIFFERENT: "served other records than the leader",
+    ReplicaFault.REFUSED: "refused to serve its copy, as a broker does when it finds damage or "
     "loses the controllers",
 }
 
@@ -135,7 +135,9 @@ def summary(report: Report) -> list[str]:
     if totals.acknowledged:
         lines.append(f"{pauses}.")
     ongoing = [
-        each.subject for each in report.incidents if each.interruption.state is State.ONGOING
+        incident.subject
+        for incident in report.incidents
+        if incident.interruption.state is State.ONGOING
     ]
     if stalled := [subject for subject in ongoing if isinstance(subject, int)]:
         lines.append(f"Writes to {partition_names(stalled)} had not resumed when the check ended.")
@@ -149,8 +151,10 @@ def summary(report: Report) -> list[str]:
             "so they were stored again. No broker can detect that, and it does not fail the check."
         )
     if replicas := [replica for _, replica in _replicas(report.partitions)]:
-        intact = sum(replica.state is ReplicaState.INTACT for replica in replicas)
-        lines.append(f"{intact} of {format_count(len(replicas), 'replica')} read and found intact.")
+        intact_count = sum(replica.state is ReplicaState.INTACT for replica in replicas)
+        lines.append(
+            f"{intact_count} of {format_count(len(replicas), 'replica')} read and found intact."
+        )
     return [*lines, *_describe_metadata(report.metadata), _verdict_line(report, totals)]
 
 
@@ -273,7 +277,7 @@ def describe_incidents(
         if incident.is_delay:
             delays.append(incident)
         elif interruption.state is State.ENDED:
-            yield _describe_ended(subject, interruption, name_controller)
+            yield _describe_ended_interruption(subject, interruption, name_controller)
         elif isinstance(subject, int):
             stopped.append(subject)
         else:
@@ -288,7 +292,7 @@ def describe_incidents(
         yield f"{partition_names(stopped).capitalize()} stopped accepting writes."
 
 
-def _describe_ended(
+def _describe_ended_interruption(
     subject: Subject, interruption: Interruption, name_controller: Callable[[int], str]
 ) -> str:
     duration = _seconds(interruption.duration_ms)
@@ -369,7 +373,7 @@ def _partition_json(result: PartitionResult) -> dict[str, Any]:
         {"broker": replica.broker_id, "state": replica.state, "fault": replica.fault}
         for replica in result.replicas
     ]
-    shown = {"partition": result.partition, **_totals([result])._asdict(), "replicas": replicas}
+    fields = {"partition": result.partition, **_totals([result])._asdict(), "replicas": replicas}
     if isinstance(result.outcome, NotJudged):
         unknown = (
             "lost",
@@ -379,8 +383,8 @@ def _partition_json(result: PartitionResult) -> dict[str, Any]:
             "reordered",
             "lost_ranges",
         )
-        return {**shown, **dict.fromkeys(unknown), "not_judged": result.outcome.reason}
-    return {**shown, "lost_ranges": _ranges_json(result.outcome.lost), "not_judged": None}
+        return {**fields, **dict.fromkeys(unknown), "not_judged": result.outcome.reason}
+    return {**fields, "lost_ranges": _ranges_json(result.outcome.lost), "not_judged": None}
 
 
 def _interruption_json(interruption: Interruption) -> dict[str, Any]:

@@ -21,7 +21,7 @@ PARTITIONS_MAX = 24
 
 REPLICAS_MAX = 3
 
-KEEP_EVERYTHING = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+RETAIN_FOREVER_CONFIGS = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 """All other configs keep the cluster's defaults, because those are part of what is being tested."""
 
 RECORD_KEY = b"klamm-verify"
@@ -73,12 +73,19 @@ async def create_topic(client: KafkaClient, name: str, security: LinkSecurity) -
     registered = (await cluster.describe(client, with_fenced=True)).brokers
     live = [format_address(broker.host, broker.port) for broker in brokers]
     fenced = {format_address(broker.host, broker.port) for broker in registered} - set(live)
-    checks = (_unless_foreign(Brokers(each, security, client.identity)) for each in sorted(fenced))
+    checks = (
+        _address_if_same_cluster(Brokers(address, security, client.identity))
+        for address in sorted(fenced)
+    )
     servers = ",".join([*live, *filter(None, await asyncio.gather(*checks))])
     partitions = min(max(len(registered), PARTITIONS_MIN), PARTITIONS_MAX)
     replicas = min(len(registered), REPLICAS_MAX)
     created = await topics.create(
-        client, name, partitions=partitions, replication_factor=replicas, configs=KEEP_EVERYTHING
+        client,
+        name,
+        partitions=partitions,
+        replication_factor=replicas,
+        configs=RETAIN_FOREVER_CONFIGS,
     )
     configs = {config.name: config.value for config in created.configs or ()}
     return Topic(
@@ -91,7 +98,7 @@ async def create_topic(client: KafkaClient, name: str, security: LinkSecurity) -
     )
 
 
-async def _unless_foreign(broker: Brokers) -> str | None:
+async def _address_if_same_cluster(broker: Brokers) -> str | None:
     """A fenced broker's address, or None if another cluster now listens there. The producers must
     not get such an address, because librdkafka does not check a cluster's identity."""
     client = KafkaClient(

@@ -94,12 +94,12 @@ class Audit:
     def read(self, numbers: Iterable[int], producer_epoch: Hashable) -> None:
         """Process the numbers of the next records, in log order. `producer_epoch` stands for the
         producer id and epoch of their batch."""
-        of_epoch = self._by_epoch[producer_epoch]
+        epoch_numbers = self._by_epoch[producer_epoch]
         for number in numbers:
-            if number in of_epoch:
+            if number in epoch_numbers:
                 self._duplicated += 1
                 continue
-            of_epoch.add(number)
+            epoch_numbers.add(number)
             if number in self._present:
                 self._resent += 1
                 continue

@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm_tools.verify.metadata_history import MetadataHistory, Numbers, Reading
+from klamm_tools.verify.metadata_history import LatestChanges, MetadataHistory, ReadResult
 
 
 def play(script: str) -> MetadataHistory:
@@ -31,10 +31,10 @@ def play(script: str) -> MetadataHistory:
     return history
 
 
-def reading(step: str) -> Reading:
+def reading(step: str) -> ReadResult:
     text, _, offset = step.partition("@")
-    numbers = None if text == "none" else Numbers(*map(int, text.split(",")))
-    return Reading(controller_id=2, offset=int(offset or 0), numbers=numbers)
+    numbers = None if text == "none" else LatestChanges(*map(int, text.split(",")))
+    return ReadResult(controller_id=2, offset=int(offset or 0), numbers=numbers)
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,7 @@ def test_reads(script: str, lost: list[int], stale_reads: int, next_number: int)
     assert [number for span in findings.lost.ranges for number in span] == lost
     assert findings.stale_reads == stale_reads
     assert findings.violates == bool(lost or stale_reads)
-    assert history.missed_at == ({2} if findings.violates else set())
+    assert history.stale_controller_ids == ({2} if findings.violates else set())
     assert history.next_number == next_number
 
 

@@ -5,7 +5,7 @@ import pytest
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.record_batch import build_batch
 from klamm.storage.records import CorruptBatchError, NewRecord
-from klamm_tools.verify.replicas import Digest, Fault, Replicas, ReplicaState
+from klamm_tools.verify.replicas import Digest, ReplicaFault, Replicas, ReplicaState
 from klamm_tools.verify.verdict import judge_replica
 
 
@@ -56,7 +56,7 @@ def test_one_replica(script: str, verdict: str, fault: str | None) -> None:
         elif step == "timeout":
             replicas.on_timeout()
         elif step == "refused":
-            replicas.on_fault(2, Fault.REFUSED)
+            replicas.on_fault(2, ReplicaFault.REFUSED)
         else:
             replicas.on_read(2, ReplicaState(step))
     (replica,) = replicas.all

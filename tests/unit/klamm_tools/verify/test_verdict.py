@@ -8,7 +8,7 @@ import pytest
 from klamm_tools.verify.availability import Interruption, LeaderChange, State
 from klamm_tools.verify.metadata_history import MetadataFindings, NotChecked
 from klamm_tools.verify.number_set import NumberSet
-from klamm_tools.verify.replicas import Fault, Replica, ReplicaState
+from klamm_tools.verify.replicas import Replica, ReplicaFault, ReplicaState
 from klamm_tools.verify.report import QUORUM, Incident, Report, as_json, describe_incidents, summary
 from klamm_tools.verify.verdict import Acks, Audit, History, NotJudged, PartitionResult
 
@@ -169,7 +169,7 @@ def test_the_metadata_counts_toward_the_verdict(
             "Did not read partition 0 on broker-2, which is down.",
         ),
         (
-            Replica(broker_id=2, state=ReplicaState.OUT_OF_SYNC, fault=Fault.DAMAGED),
+            Replica(broker_id=2, state=ReplicaState.OUT_OF_SYNC, fault=ReplicaFault.DAMAGED),
             "passed",
             (
                 "In partition 0, broker-2 served damaged records. "
@@ -177,7 +177,7 @@ def test_the_metadata_counts_toward_the_verdict(
             ),
         ),
         (
-            Replica(broker_id=2, state=ReplicaState.INTACT, fault=Fault.DAMAGED),
+            Replica(broker_id=2, state=ReplicaState.INTACT, fault=ReplicaFault.DAMAGED),
             "passed",
             (
                 "In partition 0, broker-2 served damaged records. "
@@ -193,13 +193,16 @@ def test_the_metadata_counts_toward_the_verdict(
             ),
         ),
         (
-            Replica(broker_id=2, state=ReplicaState.DAMAGED, fault=Fault.DAMAGED),
+            Replica(broker_id=2, state=ReplicaState.DAMAGED, fault=ReplicaFault.DAMAGED),
             "inconclusive",
             "In partition 0, broker-2 served damaged records.",
         ),
         (
             Replica(
-                broker_id=2, state=ReplicaState.DIFFERENT, fault=Fault.DIFFERENT, violates=True
+                broker_id=2,
+                state=ReplicaState.DIFFERENT,
+                fault=ReplicaFault.DIFFERENT,
+                violates=True,
             ),
             "failed",
             "In partition 0, broker-2 served other records than the leader, and stayed in the ISR.",
@@ -215,7 +218,7 @@ def test_each_replica_counts_toward_the_verdict(replica: Replica, verdict: str, 
 
 def test_the_replicas_of_a_partition_that_was_not_judged_are_counted_and_named() -> None:
     replicas = [
-        Replica(broker_id=1, state=ReplicaState.DAMAGED, fault=Fault.DAMAGED),
+        Replica(broker_id=1, state=ReplicaState.DAMAGED, fault=ReplicaFault.DAMAGED),
         Replica(broker_id=2, state=ReplicaState.UNREAD),
         Replica(broker_id=3, state=ReplicaState.DOWN),
     ]

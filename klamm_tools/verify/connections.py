@@ -42,7 +42,7 @@ _ACKS_ALL = -1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Links:
+class ReplicaConnections:
     """Connections to a partition's replicas in one leader epoch. All methods raise KlammError."""
 
     client: KafkaClient
@@ -52,20 +52,23 @@ class Links:
     epoch: int
     assigned: Sequence[int]
     isr: Sequence[int]
-    live: Mapping[int, Address]
+    live_brokers: Mapping[int, Address]
     """The addresses of all brokers that are not fenced, by id."""
 
     @classmethod
-    def of(
+    def from_metadata(
         cls, client: KafkaClient, metadata: MetadataResponse, topic: str, partition: int
-    ) -> "Links":
+    ) -> "ReplicaConnections":
         """The replicas according to `metadata`. Raises ApiError if there is no leader."""
         check(metadata.topics[0])
-        live = {broker.node_id: (broker.host, broker.port) for broker in metadata.brokers}
+        live_brokers = {broker.node_id: (broker.host, broker.port) for broker in metadata.brokers}
         described = by_partition(metadata.topics).get(TopicPartition(topic, partition))
         if described is not None:  # A broker that has just been fenced may still be listed.
-            live = {node: live[node] for node in live.keys() - described.offline_replicas}
-        if described is None or described.leader_id not in live:
+            live_brokers = {
+                node: live_brokers[node]
+                for node in live_brokers.keys() - described.offline_replicas
+            }
+        if described is None or described.leader_id not in live_brokers:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "There is no leader")
         return cls(
             client=client,
@@ -75,18 +78,20 @@ class Links:
             epoch=described.leader_epoch,
             assigned=described.replica_nodes,
             isr=described.isr_nodes,
-            live=live,
+            live_brokers=live_brokers,
         )
 
-    async def refreshed(self) -> "Links":
+    async def refreshed(self) -> "ReplicaConnections":
         """Ask the leader for its current ISR. Raises ApiError if the epoch has changed."""
         topics = [MetadataRequestTopic(name=self.topic)]
         request = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
-        metadata = await self.client.send(self.live[self.leader_id], request)
-        links = Links.of(self.client, metadata, self.topic, self.partition)
-        if links.epoch != self.epoch:
+        metadata = await self.client.send(self.live_brokers[self.leader_id], request)
+        connections = ReplicaConnections.from_metadata(
+            self.client, metadata, self.topic, self.partition
+        )
+        if connections.epoch != self.epoch:
             raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, "The leader epoch has changed")
-        return links
+        return connections
 
     async def fetch(self, broker_id: int, offset: int) -> bytes | memoryview:
         """Read batches from `offset`. The broker rejects this in any other epoch (KIP-320).
@@ -106,7 +111,9 @@ class Links:
             topics=[FetchTopic(topic=self.topic, partitions=[partition])],
         )
         version = LEADER_ONLY_FETCH_VERSION if broker_id == self.leader_id else _BY_NAME_VERSION_MAX
-        response = await self.client.send(self.live[broker_id], request, version_max=version)
+        response = await self.client.send(
+            self.live_brokers[broker_id], request, version_max=version
+        )
         check(response)
         if not response.responses:  # A quota has throttled the request (KIP-219).
             return b""
@@ -133,7 +140,7 @@ class Links:
             timeout_ms=MARKER_TIMEOUT_MS,
             topic_data=[TopicProduceData(name=self.topic, partition_data=[partition])],
         )
-        address = self.live[self.leader_id]
+        address = self.live_brokers[self.leader_id]
         response = await self.client.send(address, request, version_max=_BY_NAME_VERSION_MAX)
         result = response.responses[0].partition_responses[0]
         check(result)
