@@ -49,7 +49,7 @@ def _run(name: str, argv: Sequence[str]) -> int:
 
     machine = RealMachine()
     environment = os.environ
-    chosen: plan.Plan
+    chosen_plan: plan.Plan
     match name, *argv:
         case "cub", *_:
             return checks.cub(argv)
@@ -57,7 +57,7 @@ def _run(name: str, argv: Sequence[str]) -> int:
             file = files[0] if files else None
             return checks.status(ensemble.find(environment, file, machine).client_port)
         case ("zkServer", "start-foreground", *files) | ("zookeeper-server-start", *files):
-            chosen = plan.plan_zookeeper(files[0] if files else None, environment, machine)
+            chosen_plan = plan.plan_zookeeper(files[0] if files else None, environment, machine)
         case "zkServer", *_:
             raise StartError("zkServer.sh supports only the commands start-foreground and status.")
         case (("zkCli" | "zookeeper-shell"), *_):
@@ -65,19 +65,19 @@ def _run(name: str, argv: Sequence[str]) -> int:
                 f"{name} needs znodes, which Klamm does not have: check health with `zkServer.sh "
                 "status`, and list the brokers with `klamm status`."
             )
-        case _, server.DAEMON, *others:
-            server.start_in_background("klamm_tools.container", name, *others)
+        case _, server.DAEMON, *arguments:
+            server.start_in_background("klamm_tools.container", name, *arguments)
             return 0
         case _:
-            chosen = plan.plan(parse_arguments(argv), environment, machine)
-    volumes.check(chosen)
-    if isinstance(chosen, plan.RunKlammUp):
-        os.execvp(chosen.command[0], chosen.command)  # noqa: S606
+            chosen_plan = plan.plan(parse_arguments(argv), environment, machine)
+    volumes.check(chosen_plan)
+    if isinstance(chosen_plan, plan.RunKlammUp):
+        os.execvp(chosen_plan.command[0], chosen_plan.command)  # noqa: S606
     settings = resolve(from_environment(environment), Problems())
     log_format = settings.text("klamm.log.format")
     level = settings.text("klamm.log.level")
     logs.configure(log_format=log_format, level=level or "INFO", node="container")
-    return asyncio.run(nodes.run(chosen, environment))
+    return asyncio.run(nodes.run(chosen_plan, environment))
 
 
 if __name__ == "__main__":

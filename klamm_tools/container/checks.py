@@ -40,14 +40,14 @@ def cub(argv: Sequence[str]) -> int:
         check.add_argument("timeout", type=float, help="in seconds")
     options = parser.parse_args(argv)
     if options.check == "zk-ready":
-        asyncio.run(_zookeeper_ready(options.connect, options.timeout))
+        asyncio.run(_wait_for_zookeeper(options.connect, options.timeout))
     else:
         servers = options.bootstrap_broker_list
-        asyncio.run(_kafka_ready(servers, options.config, options.brokers, options.timeout))
+        asyncio.run(_wait_for_brokers(servers, options.config, options.brokers, options.timeout))
     return 0
 
 
-async def _zookeeper_ready(connect: str, timeout_s: float) -> None:
+async def _wait_for_zookeeper(connect: str, timeout_s: float) -> None:
     addresses = zookeeper_addresses(ConfigEntry("zookeeper.connect", connect, "cub zk-ready"))
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
@@ -59,17 +59,19 @@ async def _zookeeper_ready(connect: str, timeout_s: float) -> None:
     raise UnreachableError(f"Nothing responded at {connect} within {timeout_s:g} s.")
 
 
-async def _kafka_ready(servers: str, file: Path | None, expected: int, timeout_s: float) -> None:
+async def _wait_for_brokers(
+    servers: str, file: Path | None, expected: int, timeout_s: float
+) -> None:
     from klamm_tools.admin_client.kafka_client import KafkaClient
 
     async def wait(client: KafkaClient) -> None:
-        while (found := len(await client.brokers())) < expected:
-            client.retry_reason = f"the cluster has {found} of {expected} brokers"
+        while (broker_count := len(await client.brokers())) < expected:
+            client.retry_reason = f"the cluster has {broker_count} of {expected} brokers"
             await asyncio.sleep(zookeeper_client.RETRY_S)
 
     security = PLAIN_TEXT if file is None else client_security(file.name, read_text(file))
-    plain = ",".join(server.rpartition("://")[2] for server in servers.split(","))
-    await KafkaClient.call(plain, timeout_s, security, wait, on_unreachable=lambda _: None)
+    addresses = ",".join(server.rpartition("://")[2] for server in servers.split(","))
+    await KafkaClient.call(addresses, timeout_s, security, wait, on_unreachable=lambda _: None)
 
 
 def status(port: int) -> int:

@@ -7,10 +7,10 @@ from typing import Protocol
 from klamm.common.errors import StartError
 from klamm.config.sources import ConfigEntry
 
-OWN_VOLUME = "/var/lib/klamm"
+KLAMM_VOLUME = "/var/lib/klamm"
 """The volume of the image."""
 
-DEFAULT = "the image's default"
+DEFAULT_ORIGIN = "the image's default"
 """The origin of settings that the user did not set."""
 
 
@@ -35,7 +35,7 @@ class Machine(Protocol):
     def can_write(self, directory: str) -> bool:
         """Whether files can be created in the directory, after it has been created if necessary."""
 
-    def is_own(self, host: str) -> bool:
+    def resolves_to_self(self, host: str) -> bool:
         """Whether this name leads other containers to this one."""
 
     def output(self, command: str) -> str | None:
@@ -62,25 +62,25 @@ class Configuration:
         """The members of a comma-separated list."""
         return [member.strip() for member in self.text(key).split(",") if member.strip()]
 
-    def set(self, key: str, text: str, origin: str = DEFAULT) -> None:
-        self.take(key)
+    def set(self, key: str, text: str, origin: str = DEFAULT_ORIGIN) -> None:
+        self.pop(key)
         self.entries.append(ConfigEntry(key, text, origin))
 
-    def set_default(self, key: str, text: str, origin: str = DEFAULT) -> None:
+    def set_default(self, key: str, text: str, origin: str = DEFAULT_ORIGIN) -> None:
         if self.get(key) is None:
             self.set(key, text, origin)
 
-    def take(self, *keys: str) -> ConfigEntry | None:
+    def pop(self, *keys: str) -> ConfigEntry | None:
         """As `get`, and remove the keys."""
         last = self.get(*keys)
         self.remove(lambda key: key in keys)
         return last
 
-    def remove(self, is_meant: Callable[[str], bool]) -> None:
-        self.entries = [entry for entry in self.entries if not is_meant(entry.key)]
+    def remove(self, matches: Callable[[str], bool]) -> None:
+        self.entries = [entry for entry in self.entries if not matches(entry.key)]
 
 
-def refuse(entry: ConfigEntry, sentence: str) -> StartError:
+def invalid_setting(entry: ConfigEntry, sentence: str) -> StartError:
     """Build the error for a setting that is not secret. `sentence` says what to write instead."""
     return StartError(f"{entry.key}={entry.text} ({entry.origin}): {sentence}.")
 
@@ -88,16 +88,20 @@ def refuse(entry: ConfigEntry, sentence: str) -> StartError:
 def choose_directory(
     volumes: Mapping[str, Sequence[str]], has_data: Callable[[str], bool], machine: Machine
 ) -> str:
-    """Choose the directory that already has data, or else the one on a volume, or else OWN_VOLUME.
+    """Choose the directory that already has data, or else one on a volume, or else KLAMM_VOLUME.
 
     Args:
         volumes: The mount points for each other image's data directory.
         has_data: Whether a directory has Klamm's data.
         machine: The container.
     """
-    used = [directory for directory in (OWN_VOLUME, *volumes) if has_data(directory)]
-    mounted = [directory for directory, at in volumes.items() if any(map(machine.is_mounted, at))]
-    return (*used, *mounted, OWN_VOLUME)[0]
+    with_data = [directory for directory in (KLAMM_VOLUME, *volumes) if has_data(directory)]
+    mounted = [
+        directory
+        for directory, mount_points in volumes.items()
+        if any(map(machine.is_mounted, mount_points))
+    ]
+    return (*with_data, *mounted, KLAMM_VOLUME)[0]
 
 
 def with_parents(directory: str, count: int) -> tuple[str, ...]:

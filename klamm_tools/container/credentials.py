@@ -50,24 +50,24 @@ def translate(
     Raises:
         StartError: A file is missing, or is not what its variable promises.
     """
-    _confluent_stores(config, machine)
+    _translate_confluent_stores(config, machine)
     option = _JAAS_OPTION.search(environment.get("KAFKA_OPTS", ""))
     if path := option[1] if option else next(filter(machine.exists, BITNAMI_JAAS_FILES), ""):
-        _jaas_file(config, path, machine)
+        _translate_jaas_file(config, path, machine)
     authorizer = config.get("authorizer.class.name")
     if authorizer is not None and authorizer.text == "kafka.security.auth.SimpleAclAuthorizer":
         config.set(authorizer.key, AUTHORIZERS[0], authorizer.origin)  # Its name until Kafka 2.4.
     if not is_bitnami:
         return ()
-    _bitnami_stores(config, machine)
-    return _bitnami_users(config)
+    _translate_bitnami_stores(config, machine)
+    return _translate_bitnami_users(config)
 
 
-def _confluent_stores(config: Configuration, machine: Machine) -> None:
+def _translate_confluent_stores(config: Configuration, machine: Machine) -> None:
     """KAFKA_SSL_…_FILENAME names a store, and KAFKA_SSL_…_CREDENTIALS a file with its password."""
     for store in ("keystore", "truststore", "key"):
         for suffix, key in (("filename", "location"), ("credentials", "password")):
-            if (entry := config.take(f"ssl.{store}.{suffix}")) is None:
+            if (entry := config.pop(f"ssl.{store}.{suffix}")) is None:
                 continue
             path = f"{SECRETS}/{entry.text}"
             if not machine.exists(path):
@@ -95,7 +95,7 @@ def _set_jaas(config: Configuration, listener: str, mechanism: str, text: str, o
         config.set(key, text, origin)
 
 
-def _jaas_file(config: Configuration, path: str, machine: Machine) -> None:
+def _translate_jaas_file(config: Configuration, path: str, machine: Machine) -> None:
     """Each SASL listener gets the login modules of the section `LISTENER.KafkaServer`, or else of
     `KafkaServer`. Other sections are for clients and for ZooKeeper."""
     if not (names := _sasl_listeners(config)):
@@ -116,28 +116,32 @@ def _jaas_file(config: Configuration, path: str, machine: Machine) -> None:
                 _set_jaas(config, name, mechanism, module[0], path)
 
 
-def _bitnami_stores(config: Configuration, machine: Machine) -> None:
-    kind = config.take("tls.type")
-    client_auth = config.take("tls.client.auth")
-    password = config.take("certificate.password")
-    truststore = config.take("tls.truststore.file")
+def _translate_bitnami_stores(config: Configuration, machine: Machine) -> None:
+    store_type = config.pop("tls.type")
+    client_auth = config.pop("tls.client.auth")
+    password = config.pop("certificate.password")
+    truststore = config.pop("tls.truststore.file")
     for name in listeners.protocols(config):
         # KAFKA_TLS_<LISTENER>_CLIENT_AUTH. Only this one applies to a SASL_SSL listener.
-        if entry := config.take(f"tls.{name.lower().replace('_', '.')}.client.auth"):
+        if entry := config.pop(f"tls.{name.lower().replace('_', '.')}.client.auth"):
             key = f"listener.name.{name.lower()}.ssl.client.auth"
             config.set_default(key, entry.text, entry.origin)
     has_tls = any(protocol.endswith("SSL") for protocol in listeners.protocols(config).values())
-    own = ("ssl.keystore.location", "ssl.keystore.key")
-    if not has_tls or any(entry.key.endswith(own) for entry in config.entries):
+    keystore_keys = ("ssl.keystore.location", "ssl.keystore.key")
+    if not has_tls or any(entry.key.endswith(keystore_keys) for entry in config.entries):
         return
-    suffix = "pem" if kind is not None and kind.text.upper() == "PEM" else "jks"
-    found = [at for at in BITNAMI_CERTIFICATES if machine.exists(f"{at}/kafka.keystore.{suffix}")]
-    if not found:
+    suffix = "pem" if store_type is not None and store_type.text.upper() == "PEM" else "jks"
+    certificate_dirs = [
+        directory
+        for directory in BITNAMI_CERTIFICATES
+        if machine.exists(f"{directory}/kafka.keystore.{suffix}")
+    ]
+    if not certificate_dirs:
         raise StartError(
             f"A listener uses TLS: mount kafka.keystore.{suffix} in {BITNAMI_CERTIFICATES[1]}, or "
             "set KAFKA_CFG_SSL_KEYSTORE_LOCATION."
         )
-    keystore = f"{found[0]}/kafka.keystore"
+    keystore = f"{certificate_dirs[0]}/kafka.keystore"
     if suffix == "pem":
         for key, path in (("key", f"{keystore}.key"), ("certificate.chain", f"{keystore}.pem")):
             if (text := machine.read(path)) is None:
@@ -145,8 +149,10 @@ def _bitnami_stores(config: Configuration, machine: Machine) -> None:
             config.set(f"ssl.keystore.{key}", text, path)
     else:
         config.set("ssl.keystore.location", f"{keystore}.jks")
-    trusted = truststore.text if truststore else f"{found[0]}/kafka.truststore.{suffix}"
-    config.set_default("ssl.truststore.location", trusted)
+    truststore_path = (
+        truststore.text if truststore else f"{certificate_dirs[0]}/kafka.truststore.{suffix}"
+    )
+    config.set_default("ssl.truststore.location", truststore_path)
     if client_auth is not None:
         config.set_default("ssl.client.auth", client_auth.text, client_auth.origin)
     config.set_default("ssl.client.auth", "required")
@@ -155,35 +161,41 @@ def _bitnami_stores(config: Configuration, machine: Machine) -> None:
             config.set_default(f"ssl.{store}.password", password.text, password.origin)
 
 
-def _bitnami_users(config: Configuration) -> tuple[ScramUser, ...]:
+def _translate_bitnami_users(config: Configuration) -> tuple[ScramUser, ...]:
     """The users of KAFKA_CLIENT_USERS and KAFKA_INTER_BROKER_USER, for PLAIN and for SCRAM."""
 
-    def take(key: str, default: str) -> str:
-        entry = config.take(key)
+    def pop(key: str, default: str) -> str:
+        entry = config.pop(key)
         return default if entry is None else entry.text
 
     has_other_users = _has_jaas(config) and config.get("client.users") is None
-    names = re.split("[,; ]+", take("client.users", "user"))
-    passwords = re.split("[,; ]+", take("client.passwords", "bitnami"))
-    own = take("inter.broker.user", "user")
-    own_password = take("inter.broker.password", "bitnami")
-    sasl = _sasl_listeners(config)
-    if sasl:
+    names = re.split("[,; ]+", pop("client.users", "user"))
+    passwords = re.split("[,; ]+", pop("client.passwords", "bitnami"))
+    broker_user = pop("inter.broker.user", "user")
+    broker_password = pop("inter.broker.password", "bitnami")
+    sasl_listeners = _sasl_listeners(config)
+    if sasl_listeners:
         config.set_default("sasl.enabled.mechanisms", ",".join(("PLAIN", *_SCRAM)))
-    if not sasl or has_other_users:
+    if not sasl_listeners or has_other_users:
         return ()
     if len(names) != len(passwords):
         raise StartError(
             "KAFKA_CLIENT_USERS and KAFKA_CLIENT_PASSWORDS differ in length: give one password "
             "per user, separated by commas."
         )
-    between = config.text("inter.broker.listener.name", "security.inter.broker.protocol").lower()
-    between = between or next(iter(listeners.protocols(config))).lower()
+    inter_broker_listener = config.text(
+        "inter.broker.listener.name", "security.inter.broker.protocol"
+    ).lower()
+    inter_broker_listener = inter_broker_listener or next(iter(listeners.protocols(config))).lower()
     clients = dict(zip(names, passwords, strict=True))
-    everybody = {own: own_password, **clients} if between in sasl else clients
-    for listener in sasl:
-        users = everybody if listener == between else clients
-        options = {"username": own, "password": own_password}
+    all_users = (
+        {broker_user: broker_password, **clients}
+        if inter_broker_listener in sasl_listeners
+        else clients
+    )
+    for listener in sasl_listeners:
+        users = all_users if listener == inter_broker_listener else clients
+        options = {"username": broker_user, "password": broker_password}
         options |= {f"user_{name}": password for name, password in users.items()}
         quoted = {key: re.sub(r'["\\]', r"\\\g<0>", text) for key, text in options.items()}
         words = " ".join(f'{key}="{text}"' for key, text in quoted.items())
@@ -192,4 +204,4 @@ def _bitnami_users(config: Configuration) -> tuple[ScramUser, ...]:
                 config, listener, mechanism, f"LoginModule required {words};", "KAFKA_CLIENT_USERS"
             )
     enabled = [name for name in _SCRAM if name in config.members("sasl.enabled.mechanisms")]
-    return tuple(ScramUser(name, *user) for name in enabled for user in everybody.items())
+    return tuple(ScramUser(name, *user) for name in enabled for user in all_users.items())

@@ -48,7 +48,7 @@ VOLUMES = {
 }
 """The ZooKeeper images' data directories, and the mount points for each."""
 
-_MARKS = re.compile(
+_ZOOKEEPER_VARIABLES = re.compile(
     "ZOOKEEPER_((SECURE_)?CLIENT_PORT|SERVER_ID|SERVERS|TICK_TIME)|ZOO_.+|ALLOW_ANONYMOUS_LOGIN"
 )
 _KEYS = {
@@ -66,7 +66,7 @@ _SERVER = re.compile(
     r"(?P<host>\[.+\]|[^:;]+):(?P<quorum>\d+):(?P<election>\d+)(:participant)?(::(?P<id>\d+))?"
     r"(;(.+:)?(?P<client>\d+))?"
 )
-_OWN_HOSTS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
+_WILDCARD_HOSTS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +87,9 @@ class Member:
 class Ensemble:
     """What a container needs to know to take the place of a ZooKeeper server."""
 
-    me: Member
+    local_member: Member
     members: tuple[Member, ...]
-    """Including `me`, ordered by id."""
+    """Including `local_member`, ordered by id."""
     client_port: int
     directory: str
     is_confluents: bool
@@ -98,7 +98,7 @@ class Ensemble:
 
 def is_configured(environment: Mapping[str, str], machine: Machine) -> bool:
     """Whether the container has variables or files that are meant for a ZooKeeper server."""
-    return any(map(_MARKS.fullmatch, environment)) or any(map(machine.exists, FILES))
+    return any(map(_ZOOKEEPER_VARIABLES.fullmatch, environment)) or any(map(machine.exists, FILES))
 
 
 def find(environment: Mapping[str, str], file: str | None, machine: Machine) -> Ensemble:
@@ -120,18 +120,18 @@ def find(environment: Mapping[str, str], file: str | None, machine: Machine) -> 
         )
     config = Configuration((*_from_variables(environment), *from_file(file or "", text)))
     if (secure := config.get("secureClientPort")) and config.get("clientPort") is None:
-        raise _refuse(
+        raise _invalid_entry(
             secure,
             f"Klamm does not support TLS on this port: set the client port {CLIENT_PORT} instead",
         )
     directory = config.text("dataDir") or choose_directory(
-        VOLUMES, lambda at: machine.exists(f"{at}/{SUBDIRECTORY}"), machine
+        VOLUMES, lambda candidate: machine.exists(f"{candidate}/{SUBDIRECTORY}"), machine
     )
     if (myid := machine.read(f"{directory}/myid")) is not None:
         config.set_default("myid", myid.strip(), f"{directory}/myid")
-    me, members, client_port = _members(config, machine.hostname)
+    local_member, members, client_port = _members(config, machine.hostname)
     return Ensemble(
-        me=me,
+        local_member=local_member,
         members=members,
         client_port=_number(config.get("clientPort"), client_port),
         directory=f"{directory}/{SUBDIRECTORY}",
@@ -157,7 +157,7 @@ def _from_variables(environment: Mapping[str, str]) -> Iterator[ConfigEntry]:
 def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member, ...], int]:
     """This server, all servers, and the client port of this server's entry."""
     myid = config.get("myid")
-    own = NODE_ID_OFFSET + _number(myid, 1)
+    own_id = NODE_ID_OFFSET + _number(myid, 1)
     servers = [entry for entry in config.entries if entry.key.startswith("server.")]
     members = dict[int, Member]()
     client_port = CLIENT_PORT
@@ -168,38 +168,38 @@ def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member
         if (
             match is None
             or not number.isdecimal()
-            or any(int(match[at] or 0) > PORT_MAX for at in ports)
+            or any(int(match[port_name] or 0) > PORT_MAX for port_name in ports)
         ):
-            raise _refuse(
+            raise _invalid_entry(
                 entry, "specify each server as HOST:2888:3888; observers are not supported"
             )
         node_id = NODE_ID_OFFSET + int(match["id"] or number)
         host = match["host"].strip("[]")
-        if node_id == own or len(servers) == 1:
+        if node_id == own_id or len(servers) == 1:
             client_port = int(match["client"] or CLIENT_PORT)
             # Brokers have to reach it, too, so a single server's `localhost` will not do.
-            host = hostname if host in _OWN_HOSTS or len(servers) == 1 else host
+            host = hostname if host in _WILDCARD_HOSTS or len(servers) == 1 else host
         members[node_id] = Member(node_id, host, int(match["quorum"]))
     if len(members) <= 1:
-        me = next(iter(members.values()), Member(own, hostname))
-        return me, (me,), client_port
-    if myid is None or own not in members:
+        local_member = next(iter(members.values()), Member(own_id, hostname))
+        return local_member, (local_member,), client_port
+    if myid is None or own_id not in members:
         ids = ", ".join(str(node_id - NODE_ID_OFFSET) for node_id in sorted(members))
         variable = "ZOOKEEPER_SERVER_ID" if "KEEPER" in servers[0].origin else "ZOO_MY_ID"
         raise StartError(
             f"{servers[0].origin} lists several servers: set "
             f"{myid.origin if myid else variable} to this server's id, one of {ids}."
         )
-    return members[own], tuple(members[node_id] for node_id in sorted(members)), client_port
+    return members[own_id], tuple(members[node_id] for node_id in sorted(members)), client_port
 
 
 def _number(entry: ConfigEntry | None, default: int) -> int:
     if entry is None:
         return default
     if not (entry.text.isdecimal() and int(entry.text) <= PORT_MAX):
-        raise _refuse(entry, f"use a number between 0 and {PORT_MAX}, such as {default}")
+        raise _invalid_entry(entry, f"use a number between 0 and {PORT_MAX}, such as {default}")
     return int(entry.text)
 
 
-def _refuse(entry: ConfigEntry, sentence: str) -> StartError:
+def _invalid_entry(entry: ConfigEntry, sentence: str) -> StartError:
     return StartError(f"{entry.origin} is {entry.text!r}: {sentence}.")

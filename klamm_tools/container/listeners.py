@@ -6,7 +6,7 @@ Malformed listeners are passed through unchanged, so that the node's config vali
 import re
 from itertools import count
 
-from klamm_tools.container.configuration import DEFAULT, Configuration, refuse
+from klamm_tools.container.configuration import DEFAULT_ORIGIN, Configuration, invalid_setting
 
 CLIENT_PORT = 9092
 CONTROLLER_PORT = 9093
@@ -33,13 +33,13 @@ def controller_name(config: Configuration) -> str:
 
 def translate_host_and_port(config: Configuration) -> None:
     """Replace the keys that Kafka 3.0 has removed, which wurstmeister's image uses."""
-    host = config.take("host.name")
-    port = config.take("port")
-    advertised_host = config.take("advertised.host.name")
-    advertised_port = config.take("advertised.port")
+    host = config.pop("host.name")
+    port = config.pop("port")
+    advertised_host = config.pop("advertised.host.name")
+    advertised_port = config.pop("advertised.port")
     for entry in (port, advertised_port):
         if entry is not None and not entry.text.isdecimal():
-            raise refuse(entry, f"must be a port, such as {CLIENT_PORT}")
+            raise invalid_setting(entry, f"must be a port, such as {CLIENT_PORT}")
     first = host or port or advertised_host or advertised_port
     if first is not None and config.get("advertised.listeners") is None:
         bound = f"{host.text if host else ''}:{port.text if port else CLIENT_PORT}"
@@ -71,7 +71,7 @@ def derive(config: Configuration, *, keeps_default_port: bool) -> bool:
         config.set("listeners", f"PLAINTEXT://:{CLIENT_PORT}")
         return False
     if len(set(by_name.values())) < len(by_name):
-        raise refuse(advertised, "give each listener its own port, or set KAFKA_LISTENERS")
+        raise invalid_setting(advertised, "give each listener its own port, or set KAFKA_LISTENERS")
     bound = ",".join(f"{name}://:{port}" for name, port in by_name.items())
     config.set("listeners", bound, f"derived from {advertised.origin}")
     return True
@@ -81,14 +81,16 @@ def add_controller_listener(config: Configuration) -> int:
     """Add a listener for the controller if there is none: on its port as a voter, or else on the
     first free one from 9093. Returns the port."""
     name = controller_name(config)
-    taken = ports(config, "listeners")
-    if name in taken:
-        return taken[name]
-    own = re.escape(config.text("node.id", "broker.id")) + r"@.*:(\d+)"
-    voters = (re.fullmatch(own, voter) for voter in config.members("controller.quorum.voters"))
-    free = next(port for port in count(CONTROLLER_PORT) if port not in taken.values())
-    port = next((int(voter[1]) for voter in voters if voter), free)
+    used_ports = ports(config, "listeners")
+    if name in used_ports:
+        return used_ports[name]
+    voter_pattern = re.escape(config.text("node.id", "broker.id")) + r"@.*:(\d+)"
+    voters = (
+        re.fullmatch(voter_pattern, voter) for voter in config.members("controller.quorum.voters")
+    )
+    free_port = next(port for port in count(CONTROLLER_PORT) if port not in used_ports.values())
+    port = next((int(voter[1]) for voter in voters if voter), free_port)
     entry = config.get("listeners")
     bound = ",".join([*config.members("listeners"), f"{name}://:{port}"])
-    config.set("listeners", bound, DEFAULT if entry is None else entry.origin)
+    config.set("listeners", bound, DEFAULT_ORIGIN if entry is None else entry.origin)
     return port

@@ -52,7 +52,7 @@ class RealMachine:
         existing = next(filter(os.path.exists, (path, *path.parents)))
         return os.access(existing, os.W_OK | os.X_OK)
 
-    def is_own(self, host: str) -> bool:
+    def resolves_to_self(self, host: str) -> bool:
         try:
             address = socket.gethostbyname(host)
             with socket.socket() as probe:
@@ -63,7 +63,7 @@ class RealMachine:
 
     def output(self, command: str) -> str | None:
         try:
-            done = subprocess.run(  # noqa: S603 - the container's owner has written the command
+            process = subprocess.run(  # noqa: S603 - the container's owner has written the command
                 ["/bin/bash", "-c", command],
                 stdout=subprocess.PIPE,
                 text=True,
@@ -73,4 +73,4 @@ class RealMachine:
             )
         except (OSError, subprocess.SubprocessError):
             return None
-        return done.stdout.strip()
+        return process.stdout.strip()

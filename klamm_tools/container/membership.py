@@ -78,7 +78,11 @@ def decode(kind: type[Message], data: bytes) -> Message:
         raise ValueError("it is nested too deeply") from error
     if not isinstance(values, dict):
         raise ValueError("it is not a JSON object")
-    known = {each.name: values[each.name] for each in fields(kind) if each.name in values}
+    known = {
+        attribute.name: values[attribute.name]
+        for attribute in fields(kind)
+        if attribute.name in values
+    }
     for name, value in known.items():
         if type(value) is not type(getattr(defaults, name)):
             raise ValueError(f"its {name} has the wrong type")
@@ -114,13 +118,17 @@ def check_response(
 
 def controllers_settings(entries: Sequence[ConfigEntry]) -> dict[str, str]:
     """The values of those CONTROLLERS_KEYS that are set."""
-    return {each.key: each.text for each in entries if each.key in CONTROLLERS_KEYS and each.text}
+    return {
+        entry.key: entry.text for entry in entries if entry.key in CONTROLLERS_KEYS and entry.text
+    }
 
 
-def without_effect(of_broker: Mapping[str, str], of_controller: Mapping[str, str]) -> list[str]:
+def ineffective_keys(
+    broker_settings: Mapping[str, str], controller_settings: Mapping[str, str]
+) -> list[str]:
     """The keys that a broker sets to different values from its controller's."""
     broker, controller = (
         resolve((ConfigEntry(key, text, "") for key, text in settings.items()), Problems())
-        for settings in (of_broker, of_controller)
+        for settings in (broker_settings, controller_settings)
     )
-    return sorted(key for key in of_broker if broker[key].value != controller[key].value)
+    return sorted(key for key in broker_settings if broker[key].value != controller[key].value)

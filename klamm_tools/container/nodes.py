@@ -28,7 +28,13 @@ from klamm_tools.container import zookeeper_client
 from klamm_tools.container.credentials import ScramUser
 from klamm_tools.container.machine import broker_file, controllers_file
 from klamm_tools.container.membership import Response
-from klamm_tools.container.plan import Node, Undecided, ZooKeeper, joined, node_environment
+from klamm_tools.container.plan import (
+    NodePlan,
+    UndecidedPlan,
+    ZooKeeperPlan,
+    node_environment,
+    settings_for_cluster,
+)
 from klamm_tools.container.zookeeper_server import ZooKeeperServer
 
 FORMAT_TIMEOUT_S = 60
@@ -41,76 +47,80 @@ _FORMAT_KEYS = re.compile(
 """The keys that `kafka-storage format` needs."""
 
 
-async def run(plan: Node | ZooKeeper | Undecided, environment: Mapping[str, str]) -> int:
+async def run(
+    plan: NodePlan | ZooKeeperPlan | UndecidedPlan, environment: Mapping[str, str]
+) -> int:
     """Returns the exit code.
 
     Raises:
         StartError: The message says what to change.
     """
     stop = server.stop_on_signals()
-    if isinstance(plan, Node):
+    if isinstance(plan, NodePlan):
         if plan.connect is not None:
             return await _run_broker(plan, stop, environment)
         return await _run_node(plan, plan.settings, stop, environment)
-    zookeeper = plan.zookeeper if isinstance(plan, Undecided) else plan
-    member = ZooKeeperServer(zookeeper, partial(_has_topics, plan))
+    zookeeper = plan.zookeeper if isinstance(plan, UndecidedPlan) else plan
+    stand_in = ZooKeeperServer(zookeeper, partial(_has_topics, plan))
     async with AsyncExitStack() as stack:
-        if isinstance(plan, Undecided):
+        if isinstance(plan, UndecidedPlan):
             with suppress(StartError):  # A cluster of one node does not need that port.
-                await stack.enter_async_context(member.listening())
-            code = await _run_node_until(plan.node, (stop, member.is_wanted), environment)
-            if stop.is_set() or not member.is_wanted.is_set():
+                await stack.enter_async_context(stand_in.listening())
+            code = await _run_node_until(plan.node, (stop, stand_in.cluster_requested), environment)
+            if stop.is_set() or not stand_in.cluster_requested.is_set():
                 return code
         else:
-            await stack.enter_async_context(member.listening())
-        controllers = ",".join(each.controller for each in zookeeper.ensemble.members)
-        stack.enter_context(_announced(controllers_file(), controllers))
-        return await member.run(stop, environment)
+            await stack.enter_async_context(stand_in.listening())
+        controllers = ",".join(member.controller for member in zookeeper.ensemble.members)
+        stack.enter_context(_temporary_file(controllers_file(), controllers))
+        return await stand_in.run(stop, environment)
 
 
-def _has_topics(plan: ZooKeeper | Undecided) -> bool:
+def _has_topics(plan: ZooKeeperPlan | UndecidedPlan) -> bool:
     """Whether the container's own broker has the directory of a partition."""
-    return isinstance(plan, Undecided) and any(Path(plan.node.directory).glob("broker/*-[0-9]*/"))
+    return isinstance(plan, UndecidedPlan) and any(
+        Path(plan.node.directory).glob("broker/*-[0-9]*/")
+    )
 
 
 async def _run_node_until(
-    node: Node, events: Sequence[asyncio.Event], environment: Mapping[str, str]
+    node: NodePlan, events: Sequence[asyncio.Event], environment: Mapping[str, str]
 ) -> int:
-    ends = asyncio.Event()
-    running = asyncio.create_task(_run_node(node, node.settings, ends, environment))
-    await while_running((), asyncio.wait((running,)), *(event.wait() for event in events))
-    ends.set()
-    return await running
+    stop_node = asyncio.Event()
+    node_task = asyncio.create_task(_run_node(node, node.settings, stop_node, environment))
+    await while_running((), asyncio.wait((node_task,)), *(event.wait() for event in events))
+    stop_node.set()
+    return await node_task
 
 
-async def _run_broker(node: Node, stop: asyncio.Event, environment: Mapping[str, str]) -> int:
+async def _run_broker(node: NodePlan, stop: asyncio.Event, environment: Mapping[str, str]) -> int:
     """A broker with zookeeper.connect."""
     assert node.connect is not None, "the caller has checked it"
     # A broker that cannot start must not begin a cluster.
     example = Response(cluster_id="example", broker_id=1)
-    config = BrokerConfig.from_sources(joined(node, example, "localhost:1"))
+    config = BrokerConfig.from_sources(settings_for_cluster(node, example, "localhost:1"))
     timeout_ms = config.initial_broker_registration_timeout_ms
-    finding = asyncio.create_task(
+    find_task = asyncio.create_task(
         zookeeper_client.find_cluster(node.connect, node.directory, timeout_ms)
     )
-    await while_running((), stop.wait(), asyncio.wait((finding,)))
+    await while_running((), stop.wait(), asyncio.wait((find_task,)))
     if stop.is_set():
-        finding.cancel()
+        find_task.cancel()
         return 0
-    response, address = finding.result()
-    watching = asyncio.create_task(
+    response, address = find_task.result()
+    watch_task = asyncio.create_task(
         zookeeper_client.watch_cluster(node.connect, response.cluster_id, node.directory)
     )
-    watching.add_done_callback(lambda _: stop.set())
-    code = await _run_node(node, joined(node, response, address), stop, environment)
-    if watching.done():
-        watching.result()
-    await cancel_and_wait((watching,))
+    watch_task.add_done_callback(lambda _: stop.set())
+    code = await _run_node(node, settings_for_cluster(node, response, address), stop, environment)
+    if watch_task.done():
+        watch_task.result()
+    await cancel_and_wait((watch_task,))
     return code
 
 
 async def _run_node(
-    node: Node,
+    node: NodePlan,
     settings: tuple[ConfigEntry, ...],
     stop: asyncio.Event,
     environment: Mapping[str, str],
@@ -121,10 +131,10 @@ async def _run_node(
     add_users = partial(_add_users, node.scram_users, settings) if node.scram_users else None
     controllers = describe_controllers(settings, has_controller="controller" in commands)
     with ExitStack() as files:
-        files.enter_context(_announced(controllers_file(), controllers))
+        files.enter_context(_temporary_file(controllers_file(), controllers))
         if "broker" in commands:
             broker = describe_broker(BrokerConfig.from_sources(settings))
-            files.enter_context(_announced(broker_file(), broker))
+            files.enter_context(_temporary_file(broker_file(), broker))
         return await server.run(commands, stop, node_environment(environment, settings), add_users)
 
 
@@ -154,7 +164,7 @@ def describe_broker(config: BrokerConfig) -> str:
 
 
 @contextmanager
-def _announced(file: Path, text: str) -> Iterator[None]:
+def _temporary_file(file: Path, text: str) -> Iterator[None]:
     """Tell `docker exec CONTAINER klamm …` where the nodes are, if /tmp can be written."""
     with suppress(OSError):
         file.write_text(text)
@@ -165,7 +175,7 @@ def _announced(file: Path, text: str) -> Iterator[None]:
             file.unlink()
 
 
-def _format(node: Node) -> None:
+def _format(node: NodePlan) -> None:
     """Run `kafka-storage format` with STORAGE_FORMAT_ARGS.
 
     Raises:
@@ -180,10 +190,14 @@ def _format(node: Node) -> None:
         "from klamm_tools.kafka_cli.storage import main; main()",
         "format",
     )
-    own = ("--config=/dev/stdin", f"--cluster-id={keys['cluster.id']}", "--ignore-formatted")
+    required_options = (
+        "--config=/dev/stdin",
+        f"--cluster-id={keys['cluster.id']}",
+        "--ignore-formatted",
+    )
     try:
         subprocess.run(  # noqa: S603 - the container's owner has written the arguments
-            (*tool, *own, *node.format_arguments),
+            (*tool, *required_options, *node.format_arguments),
             input="".join(lines),
             capture_output=True,
             text=True,
@@ -234,13 +248,13 @@ async def _add_users(users: Sequence[ScramUser], settings: tuple[ConfigEntry, ..
             for user in (user for user in users if user.mechanism == name):
                 salt = secrets.token_bytes(SALT_BYTES)
                 salted = scram.salted_password(mechanism, user.password, salt, SCRAM_ITERATIONS)
-                kept = scram.credential(mechanism, salted, salt, SCRAM_ITERATIONS)
+                credential = scram.credential(mechanism, salted, salt, SCRAM_ITERATIONS)
                 request.credentials.add(
                     user=user.name,
                     mechanism=mechanism,
                     salt=salt,
-                    stored_key=kept.stored_key,
-                    server_key=kept.server_key,
+                    stored_key=credential.stored_key,
+                    server_key=credential.server_key,
                     iterations=SCRAM_ITERATIONS,
                 )
             response: admin_pb2.AlterUserScramCredentialsResponse = await retrying(

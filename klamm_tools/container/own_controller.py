@@ -37,28 +37,30 @@ class OwnController:
         try:
             health = _Health.FromString(await check(b"", timeout=TIMEOUT_MS / 1_000))
             request = metadata.FindControllerRequest(after_epoch=-1)
-            found = await self._node.metadata.FindController(request, timeout=TIMEOUT_MS / 1_000)
+            response = await self._node.metadata.FindController(request, timeout=TIMEOUT_MS / 1_000)
         except grpc.aio.AioRpcError:
             return None
-        return found.header.leader_id if health.status == _Health.SERVING else None
+        return response.header.leader_id if health.status == _Health.SERVING else None
 
     async def has_lost_leader(self) -> bool:
         """Whether this controller responds, and has lost its leader or reaches no majority."""
         request = metadata.FindControllerRequest(after_epoch=-1)
         try:
-            found = await self._node.metadata.FindController(request, timeout=TIMEOUT_MS / 1_000)
+            response = await self._node.metadata.FindController(request, timeout=TIMEOUT_MS / 1_000)
         except grpc.aio.AioRpcError:
             return False
-        has_had_leader = found.header.offset > 0
-        is_in_minority = found.no_leader.reason == NO_LEADER_REASON_NO_MAJORITY
-        return found.header.leader_id < 0 and (has_had_leader or is_in_minority)
+        has_had_leader = response.header.offset > 0
+        is_in_minority = response.no_leader.reason == NO_LEADER_REASON_NO_MAJORITY
+        return response.header.leader_id < 0 and (has_had_leader or is_in_minority)
 
     async def brokers(self) -> list[int]:
         """The ids of all registered brokers."""
-        found = await self._client.describe_cluster(metadata.DescribeClusterRequest(), TIMEOUT_MS)
-        return [broker.broker_id for broker in found.brokers]
+        response = await self._client.describe_cluster(
+            metadata.DescribeClusterRequest(), TIMEOUT_MS
+        )
+        return [broker.broker_id for broker in response.brokers]
 
-    async def settings_of_all_brokers(self) -> dict[str, str]:
+    async def cluster_wide_configs(self) -> dict[str, str]:
         list_configs = partial(self._client.list_configs, timeout_ms=TIMEOUT_MS)
         return {
             config.key: config.value
@@ -67,7 +69,7 @@ class OwnController:
             if (config.resource_type, config.resource_name) == (CONFIG_RESOURCE_TYPE_BROKER, "")
         }
 
-    async def set_for_all_brokers(self, settings: Mapping[str, str]) -> None:
+    async def set_cluster_wide_configs(self, settings: Mapping[str, str]) -> None:
         """Invalid settings change nothing."""
         request = admin.IncrementalAlterConfigsRequest()
         changes = request.resources.add(resource_type=CONFIG_RESOURCE_TYPE_BROKER).alterations

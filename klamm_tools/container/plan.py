@@ -1,11 +1,11 @@
 """Decides what a container runs. It does no I/O, and inspects the container through a `Machine`.
 
     KLAMM_BROKERS                     RunKlammUp: several nodes in this container
-    process.roles                     Node with these roles
-    zookeeper.connect                 Node: a broker, which asks there for its cluster
-    variables or data of ZooKeeper    ZooKeeper: a controller in its place
-    other settings                    Node with both roles: a cluster of one node
-    no settings at all                Undecided: some images of ZooKeeper need none either
+    process.roles                     NodePlan with these roles
+    zookeeper.connect                 NodePlan: a broker, which asks there for its cluster
+    variables or data of ZooKeeper    ZooKeeperPlan: a controller in its place
+    other settings                    NodePlan with both roles: a cluster of one node
+    no settings at all                UndecidedPlan: some images of ZooKeeper need none either
 
 The first line that applies decides.
 """
@@ -29,12 +29,12 @@ from klamm.config.sources import (
 )
 from klamm_tools.container import credentials, ensemble, listeners
 from klamm_tools.container.configuration import (
-    OWN_VOLUME,
+    KLAMM_VOLUME,
     Configuration,
     Machine,
     check_writable,
     choose_directory,
-    refuse,
+    invalid_setting,
     with_parents,
 )
 from klamm_tools.container.credentials import ScramUser
@@ -54,7 +54,7 @@ FILES = (
     "/bitnami/kafka/config/server.properties",
     "/opt/bitnami/kafka/config/server.properties",
 )
-OWN_FILE = "/opt/kafka/config/server.properties"
+IMAGE_CONFIG_FILE = "/opt/kafka/config/server.properties"
 """This file is part of the image, so it counts as one of FILES only if it is mounted."""
 VOLUMES = {
     "/var/lib/kafka/data": with_parents("/var/lib/kafka/data", 1),
@@ -63,7 +63,7 @@ VOLUMES = {
 }
 """Other images' data directories, and the mount points for each."""
 
-ONE_BROKER = {
+SINGLE_BROKER_DEFAULTS = {
     "offsets.topic.replication.factor": "1",
     "transaction.state.log.replication.factor": "1",
     "transaction.state.log.min.isr": "1",
@@ -72,8 +72,8 @@ ONE_BROKER = {
 """From the server.properties that Kafka comes with. Bitnami's and wurstmeister's images begin with
 that file; Confluent's and Apache's begin with an empty one."""
 
-_IDS = ("node.id", "broker.id")
-_COMMANDS = ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMMAND")
+_ID_KEYS = ("node.id", "broker.id")
+_COMMAND_VARIABLES = ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMMAND")
 """Variables of wurstmeister's image with shell commands."""
 
 
@@ -84,7 +84,7 @@ class RunKlammUp:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Connect:
+class ZooKeeperConnect:
     """How a broker asks for its cluster."""
 
     entry: ConfigEntry
@@ -96,33 +96,33 @@ class Connect:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Node:
+class NodePlan:
     settings: tuple[ConfigEntry, ...]
-    """Later ones override earlier ones. With `connect`, `joined` completes them."""
+    """Later ones override earlier ones. With `connect`, `settings_for_cluster` completes them."""
     directory: str
     format_arguments: tuple[str, ...] = ()
     """If there are any, `kafka-storage format` has to run with them first."""
     scram_users: tuple[ScramUser, ...] = ()
-    connect: Connect | None = None
+    connect: ZooKeeperConnect | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ZooKeeper:
+class ZooKeeperPlan:
     ensemble: Ensemble
     settings: tuple[ConfigEntry, ...]
     """The container's own settings for the controller."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Undecided:
+class UndecidedPlan:
     """Runs `node` until a broker asks on ZooKeeper's port, provided that `node` has no topics by
     then."""
 
-    node: Node
-    zookeeper: ZooKeeper
+    node: NodePlan
+    zookeeper: ZooKeeperPlan
 
 
-Plan = RunKlammUp | Node | ZooKeeper | Undecided
+Plan = RunKlammUp | NodePlan | ZooKeeperPlan | UndecidedPlan
 
 
 def plan(arguments: Arguments, environment: Mapping[str, str], machine: Machine) -> Plan:
@@ -138,41 +138,47 @@ def plan(arguments: Arguments, environment: Mapping[str, str], machine: Machine)
             what to write instead. The values of Kafka's own keys are not checked here.
     """
     if environment.get("KLAMM_BROKERS") and arguments == Arguments():
-        return _local_cluster(environment)
-    config, roles_in_file = _read(arguments, environment, machine)
+        return _plan_local_cluster(environment)
+    config, roles_in_file = _read_settings(arguments, environment, machine)
     roles = config.get("process.roles")
     connect = config.get("zookeeper.connect")
     is_zookeeper = ensemble.is_configured(environment, machine)
     # Kafka's own file has roles. A variable or an --override is closer to what the user wants.
     if connect is not None and (roles is None or roles_in_file):
         # Both services may have the same env_file.
-        if is_zookeeper and any(machine.is_own(host) for host, _ in zookeeper_addresses(connect)):
+        if is_zookeeper and any(
+            machine.resolves_to_self(host) for host, _ in zookeeper_addresses(connect)
+        ):
             return plan_zookeeper(None, environment, machine)
-        return _node(config, environment, machine, connect)
+        return _plan_node(config, environment, machine, connect)
     if roles is None and is_zookeeper:
         return plan_zookeeper(None, environment, machine)
     if any(not entry.key.startswith("klamm.http.") for entry in config.entries):
-        return _node(config, environment, machine, None)
-    found = ensemble.find(environment, None, machine)
-    if machine.exists(found.directory):
+        return _plan_node(config, environment, machine, None)
+    zookeeper_ensemble = ensemble.find(environment, None, machine)
+    if machine.exists(zookeeper_ensemble.directory):
         return plan_zookeeper(None, environment, machine)
-    zookeeper = ZooKeeper(ensemble=found, settings=tuple(config.entries))
-    return Undecided(node=_node(config, environment, machine, None), zookeeper=zookeeper)
+    zookeeper = ZooKeeperPlan(ensemble=zookeeper_ensemble, settings=tuple(config.entries))
+    return UndecidedPlan(node=_plan_node(config, environment, machine, None), zookeeper=zookeeper)
 
 
-def plan_zookeeper(file: str | None, environment: Mapping[str, str], machine: Machine) -> ZooKeeper:
+def plan_zookeeper(
+    file: str | None, environment: Mapping[str, str], machine: Machine
+) -> ZooKeeperPlan:
     """As `plan`, for a container that starts ZooKeeper by name, possibly with its `file`."""
-    found = ensemble.find(environment, file, machine)
-    check_writable(found.directory, machine)
-    own = (
+    zookeeper_ensemble = ensemble.find(environment, file, machine)
+    check_writable(zookeeper_ensemble.directory, machine)
+    controller_entries = (
         entry
         for entry in from_environment(environment)
         if entry.key in CONTROLLERS_KEYS or entry.key.startswith(("klamm.http.", "klamm.log."))
     )
-    return ZooKeeper(ensemble=found, settings=tuple(own))
+    return ZooKeeperPlan(ensemble=zookeeper_ensemble, settings=tuple(controller_entries))
 
 
-def joined(node: Node, response: Response, address: str) -> tuple[ConfigEntry, ...]:
+def settings_for_cluster(
+    node: NodePlan, response: Response, address: str
+) -> tuple[ConfigEntry, ...]:
     """The settings of a broker that has found its cluster.
 
     Args:
@@ -201,9 +207,9 @@ def node_environment(
     return others | {variable_of_key(entry.key): entry.text for entry in settings}
 
 
-def _local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
+def _plan_local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
     options = {
-        "dir": f"{environment.get('KAFKA_LOG_DIRS') or OWN_VOLUME}/cluster",
+        "dir": f"{environment.get('KAFKA_LOG_DIRS') or KLAMM_VOLUME}/cluster",
         "base-port": str(listeners.CLIENT_PORT),
         "topics": environment.get("KAFKA_CREATE_TOPICS", ""),
         "advertised-host": environment.get("KLAMM_ADVERTISED_HOST") or "localhost",
@@ -217,13 +223,15 @@ def _local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
     return RunKlammUp(("klamm", "up", *words, http, "--announce-brokers"), options["dir"])
 
 
-def _read(
+def _read_settings(
     arguments: Arguments, environment: Mapping[str, str], machine: Machine
 ) -> tuple[Configuration, bool]:
     """All settings, and whether only a file has roles while zookeeper.connect overrides it."""
     files = list(filter(machine.exists, FILES))
-    if any(map(machine.is_mounted, with_parents(OWN_FILE, 1))) and machine.exists(OWN_FILE):
-        files.append(OWN_FILE)
+    if any(map(machine.is_mounted, with_parents(IMAGE_CONFIG_FILE, 1))) and machine.exists(
+        IMAGE_CONFIG_FILE
+    ):
+        files.append(IMAGE_CONFIG_FILE)
     file = str(arguments.file) if arguments.file else (*files, "")[0]
     text = machine.read(file) if file else ""
     if text is None:
@@ -231,27 +239,33 @@ def _read(
             f"The file {file} does not exist: mount it, or start the container without it."
         )
     outputs = {
-        name: _output(name, environment, machine) for name in _COMMANDS if environment.get(name)
+        name: _command_output(name, environment, machine)
+        for name in _COMMAND_VARIABLES
+        if environment.get(name)
     }
     variables = from_environment(environment)
     for name, output in outputs.items():
         variables = tuple(
             replace(entry, text=entry.text.replace(f"_{{{name}}}", output)) for entry in variables
         )
-    later = Configuration((*variables, *from_overrides(arguments.overrides)))
+    overrides = Configuration((*variables, *from_overrides(arguments.overrides)))
     for name, key in (("BROKER_ID_COMMAND", "broker.id"), ("RACK_COMMAND", "broker.rack")):
         if name in outputs:
-            later.set_default(key, outputs[name], name)
-    if "HOSTNAME_COMMAND" in outputs and later.get("listeners") is None:
-        later.set_default("advertised.host.name", outputs["HOSTNAME_COMMAND"], "HOSTNAME_COMMAND")
+            overrides.set_default(key, outputs[name], name)
+    if "HOSTNAME_COMMAND" in outputs and overrides.get("listeners") is None:
+        overrides.set_default(
+            "advertised.host.name", outputs["HOSTNAME_COMMAND"], "HOSTNAME_COMMAND"
+        )
     config = Configuration(from_file(file, text))
-    if later.get(*_IDS) is not None:
-        config.take(*_IDS)
-    config.entries += later.entries
-    return config, later.get("process.roles") is None and later.get("zookeeper.connect") is not None
+    if overrides.get(*_ID_KEYS) is not None:
+        config.pop(*_ID_KEYS)
+    config.entries += overrides.entries
+    return config, overrides.get("process.roles") is None and overrides.get(
+        "zookeeper.connect"
+    ) is not None
 
 
-def _output(name: str, environment: Mapping[str, str], machine: Machine) -> str:
+def _command_output(name: str, environment: Mapping[str, str], machine: Machine) -> str:
     output = machine.output(environment[name])
     if not output:
         raise StartError(
@@ -261,17 +275,17 @@ def _output(name: str, environment: Mapping[str, str], machine: Machine) -> str:
     return output
 
 
-def _node(
+def _plan_node(
     config: Configuration,
     environment: Mapping[str, str],
     machine: Machine,
     connect: ConfigEntry | None,
-) -> Node:
+) -> NodePlan:
     is_bitnami = any(name.startswith(("KAFKA_CFG_", "ALLOW_PLAINTEXT_")) for name in environment)
-    is_wurstmeisters = config.get("advertised.host.name") is not None
-    is_alone = connect is None and config.get("process.roles") is None
+    is_wurstmeister = config.get("advertised.host.name") is not None
+    is_standalone = connect is None and config.get("process.roles") is None
     if (tls := config.get("zookeeper.ssl.client.enable")) and connect and tls.text == "true":
-        raise refuse(
+        raise invalid_setting(
             tls,
             "Klamm does not support TLS on this port: remove the setting and use ZooKeeper's "
             "plaintext client port",
@@ -282,60 +296,65 @@ def _node(
         config.set("process.roles", "broker", connect.origin)
     config.set_default("process.roles", "broker,controller")
     roles = config.members("process.roles")
-    if is_alone and config.get(*_IDS) is None:
+    if is_standalone and config.get(*_ID_KEYS) is None:
         config.set("node.id", "1")
-    if is_alone and listeners.ports(config, "listeners").keys() <= {"PLAINTEXT", "CONTROLLER"}:
+    if is_standalone and listeners.ports(config, "listeners").keys() <= {"PLAINTEXT", "CONTROLLER"}:
         port = listeners.ports(config, "listeners").get("PLAINTEXT", listeners.CLIENT_PORT)
         config.set_default("advertised.listeners", f"PLAINTEXT://localhost:{port}")
     is_derived = "broker" in roles and listeners.derive(
-        config, keeps_default_port=is_bitnami or is_alone
+        config, keeps_default_port=is_bitnami or is_standalone
     )
     if "controller" in roles:
         port = listeners.add_controller_listener(config)
-        if is_alone and config.get("controller.quorum.voters") is None:
+        if is_standalone and config.get("controller.quorum.voters") is None:
             config.set_default("controller.quorum.bootstrap.servers", f"localhost:{port}")
     users = credentials.translate(config, environment, machine, is_bitnami=is_bitnami)
-    directory, stored = _storage(config, machine)
-    if is_alone or is_bitnami or is_wurstmeisters:
+    directory, meta_properties = _choose_storage(config, machine)
+    if is_standalone or is_bitnami or is_wurstmeister:
         _default_to_one_broker(config)
     if connect is None:
-        _choose_cluster_id(config, stored)
-        if roles == ["controller"] and stored is None:  # Other images format an empty directory.
+        _choose_cluster_id(config, meta_properties)
+        if (
+            roles == ["controller"] and meta_properties is None
+        ):  # Other images format an empty directory.
             config.set_default("klamm.quorum.begin.alone", "true")
-        arguments = () if stored else _format_arguments(environment)
-        return Node(
+        arguments = () if meta_properties else _format_arguments(environment)
+        return NodePlan(
             settings=tuple(config.entries),
             directory=directory,
             format_arguments=arguments,
             scram_users=users,
         )
-    request = _request(config, connect, stored)
-    zookeeper = Connect(
+    request = _request(config, connect, meta_properties)
+    zookeeper = ZooKeeperConnect(
         entry=connect,
         addresses=zookeeper_addresses(connect),
         request=request,
         is_confluents=is_derived,
     )
-    return Node(
+    return NodePlan(
         settings=tuple(config.entries), directory=directory, scram_users=users, connect=zookeeper
     )
 
 
 def _default_to_one_broker(config: Configuration) -> None:
-    for key, text in ONE_BROKER.items():
+    for key, text in SINGLE_BROKER_DEFAULTS.items():
         config.set_default(key, text)
 
 
-def _storage(config: Configuration, machine: Machine) -> tuple[str, Configuration | None]:
+def _choose_storage(config: Configuration, machine: Machine) -> tuple[str, Configuration | None]:
     """The data directory, and its meta.properties if it is formatted. Sets `log.dirs`."""
 
     def meta_files(directory: str) -> list[str]:
         paths = (f"{directory}/{role}{META_PROPERTIES}" for role in ("", "broker/", "controller/"))
-        found = filter(machine.exists, paths)
-        return [path for path in found if not has_mark(machine.read(path) or "")]
+        existing = filter(machine.exists, paths)
+        return [path for path in existing if not has_mark(machine.read(path) or "")]
 
     if config.get("log.dirs") is None and config.get("log.dir") is None:
-        config.set("log.dirs", choose_directory(VOLUMES, lambda at: bool(meta_files(at)), machine))
+        config.set(
+            "log.dirs",
+            choose_directory(VOLUMES, lambda candidate: bool(meta_files(candidate)), machine),
+        )
     directory = (*config.members("log.dirs"), config.text("log.dir"))[0]
     check_writable(directory, machine)
     if not (files := meta_files(directory)):
@@ -349,13 +368,13 @@ def _storage(config: Configuration, machine: Machine) -> tuple[str, Configuratio
     return directory, Configuration(from_file(files[0], text))
 
 
-def _choose_cluster_id(config: Configuration, stored: Configuration | None) -> None:
+def _choose_cluster_id(config: Configuration, meta_properties: Configuration | None) -> None:
     """As in Apache's image, CLUSTER_ID is for an empty directory, and a file has precedence."""
     ids = [entry for entry in config.entries if entry.key == "cluster.id" and entry.text]
-    own = [entry for entry in ids if not entry.origin.startswith("CLUSTER_ID ")]
-    if not own and stored is not None:
-        own = [entry for entry in stored.entries if entry.key == "cluster.id"]
-    if chosen := own or ids:
+    preferred = [entry for entry in ids if not entry.origin.startswith("CLUSTER_ID ")]
+    if not preferred and meta_properties is not None:
+        preferred = [entry for entry in meta_properties.entries if entry.key == "cluster.id"]
+    if chosen := preferred or ids:
         # Kafka accepts the padding of base64.
         config.set("cluster.id", chosen[-1].text.rstrip("="), chosen[-1].origin)
     config.set_default("cluster.id", DEFAULT_CLUSTER_ID)
@@ -371,26 +390,28 @@ def _format_arguments(environment: Mapping[str, str]) -> tuple[str, ...]:
         ) from error
 
 
-def _request(config: Configuration, connect: ConfigEntry, stored: Configuration | None) -> Request:
+def _request(
+    config: Configuration, connect: ConfigEntry, meta_properties: Configuration | None
+) -> Request:
     """Build a broker's request to ZooKeeper's port, and remove the settings that the response
     decides."""
-    config.take("cluster.id", "controller.quorum.voters", "controller.quorum.bootstrap.servers")
+    config.pop("cluster.id", "controller.quorum.voters", "controller.quorum.bootstrap.servers")
     # With ZooKeeper, this is the name of an ordinary listener.
     if config.get("controller.listener.names") is None and "CONTROLLER" in listeners.protocols(
         config
     ):
         config.set("controller.listener.names", "ZOOKEEPER")
-    if config.text(*_IDS) == "-1":
-        config.take(*_IDS)
-    if own := config.take(*_IDS) or (stored and stored.get("node.id")):
-        config.set("node.id", own.text, own.origin)
+    if config.text(*_ID_KEYS) == "-1":
+        config.pop(*_ID_KEYS)
+    if id_entry := config.pop(*_ID_KEYS) or (meta_properties and meta_properties.get("node.id")):
+        config.set("node.id", id_entry.text, id_entry.origin)
     _, slash, path = connect.text.partition("/")
     return Request(
         starts=True,
-        cluster_id="" if stored is None else stored.text("cluster.id"),
+        cluster_id="" if meta_properties is None else meta_properties.text("cluster.id"),
         chroot=(slash + path).rstrip("/"),
         settings=controllers_settings(config.entries),
-        needs_id=not own,
+        needs_id=not id_entry,
     )
 
 
@@ -409,6 +430,6 @@ def zookeeper_addresses(connect: ConfigEntry) -> tuple[tuple[str, int], ...]:
             for server in servers
         )
     except ValueError as error:
-        raise refuse(
+        raise invalid_setting(
             connect, "list the ZooKeeper services as HOST:PORT,…, such as zookeeper:2181"
         ) from error

@@ -6,7 +6,7 @@ from klamm.config.load import with_former_directory
 from klamm.config.settings import Problems, resolve
 from klamm.directory import check_format, check_roles
 from klamm.storage.files import SystemFiles
-from klamm_tools.container.plan import Node, Plan, RunKlammUp, Undecided, ZooKeeper
+from klamm_tools.container.plan import NodePlan, Plan, RunKlammUp, UndecidedPlan, ZooKeeperPlan
 
 RECREATE_ADVICE = (
     "remove the volumes of all its nodes: with Compose, run `docker compose down -v`, with the "
@@ -27,11 +27,11 @@ def check(plan: Plan) -> None:
             )
 
             check_data_format(Path(plan.directory), RECREATE_ADVICE)
-        case Node():
+        case NodePlan():
             check_roles(resolve(with_former_directory(plan.settings), Problems()), RECREATE_ADVICE)
-        case Undecided():
+        case UndecidedPlan():
             check(plan.node)  # The controller in ZooKeeper's place has no directory yet.
-        case ZooKeeper():
+        case ZooKeeperPlan():
             check_format(
                 SystemFiles(), Path(plan.ensemble.directory, "controller"), RECREATE_ADVICE
             )

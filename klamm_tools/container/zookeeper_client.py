@@ -8,7 +8,7 @@ from klamm.config.listeners import format_address
 from klamm.telemetry.logs import RetryLog, logger
 from klamm_tools.container import membership
 from klamm_tools.container.membership import COMMAND, MESSAGE_BYTES_MAX, Request, Response
-from klamm_tools.container.plan import Connect
+from klamm_tools.container.plan import ZooKeeperConnect
 
 PROBE_TIMEOUT_S = 0.5
 TIMEOUT_S = 5.0
@@ -54,7 +54,9 @@ async def send_request(host: str, port: int, request: Request) -> Response | Non
     return None
 
 
-async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tuple[Response, str]:
+async def find_cluster(
+    connect: ZooKeeperConnect, directory: str, timeout_ms: int
+) -> tuple[Response, str]:
     """Wait until a server of zookeeper.connect lets the broker start.
 
     Returns:
@@ -75,7 +77,7 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
                 for host, port in connect.addresses:
                     response = await send_request(host, port, connect.request)
                     if response is None:
-                        await _refuse_zookeeper(host, port, connect)
+                        await _check_not_real_zookeeper(host, port, connect)
                         continue
                     membership.check_response(connect.request, response, connect.entry, directory)
                     if response.controllers:
@@ -90,7 +92,7 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
 
 
 def _warn_of_settings(request: Request, response: Response) -> None:
-    if keys := membership.without_effect(request.settings, response.settings):
+    if keys := membership.ineffective_keys(request.settings, response.settings):
         _log.warning(
             "some of this broker's settings do not reach the controllers: set them on the "
             "ZooKeeper services too, or with kafka-configs if they can be changed at runtime",
@@ -98,7 +100,7 @@ def _warn_of_settings(request: Request, response: Response) -> None:
         )
 
 
-async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
+async def _check_not_real_zookeeper(host: str, port: int, connect: ZooKeeperConnect) -> None:
     """Check that the server at this address is not a real ZooKeeper.
 
     Raises:
@@ -116,7 +118,7 @@ async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
         )
 
 
-async def watch_cluster(connect: Connect, cluster_id: str, directory: str) -> None:
+async def watch_cluster(connect: ZooKeeperConnect, cluster_id: str, directory: str) -> None:
     """Run until the servers in zookeeper.connect report that they no longer have the cluster.
 
     Raises:

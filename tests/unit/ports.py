@@ -20,7 +20,7 @@ from klamm.protocol.messages.metadata import MetadataRequest
 from klamm.security import tls
 from klamm_tools.container import zookeeper_server
 from klamm_tools.container.ensemble import Ensemble, Member
-from klamm_tools.container.plan import ZooKeeper
+from klamm_tools.container.plan import ZooKeeperPlan
 from klamm_tools.http import server
 from klamm_tools.http.listening import HttpListener
 from klamm_tools.local_cluster.processes import relay
@@ -114,13 +114,17 @@ async def zookeeper(directory: Path) -> AsyncIterator[Port]:
     port = free_port()
     me = Member(3001, "127.0.0.1", free_port())
     ensemble = Ensemble(
-        me=me, members=(me,), client_port=port, directory=str(directory), is_confluents=False
+        local_member=me,
+        members=(me,),
+        client_port=port,
+        directory=str(directory),
+        is_confluents=False,
     )
 
     async def check() -> None:
         await expect(await connect(port), b"conf", b"is not supported")
 
-    plan = ZooKeeper(ensemble=ensemble, settings=())
+    plan = ZooKeeperPlan(ensemble=ensemble, settings=())
     async with zookeeper_server.ZooKeeperServer(plan, lambda: False).listening():
         yield Port(port, check)
 

@@ -14,7 +14,7 @@ from klamm_tools import server
 from klamm_tools.container import membership, own_controller
 from klamm_tools.container.ensemble import Ensemble, Member
 from klamm_tools.container.membership import Request, Response
-from klamm_tools.container.plan import Connect, ZooKeeper
+from klamm_tools.container.plan import ZooKeeperConnect, ZooKeeperPlan
 from klamm_tools.container.zookeeper_client import find_cluster, send, send_request, watch_cluster
 from klamm_tools.container.zookeeper_server import ZooKeeperServer
 from klamm_tools.local_cluster.processes.ports import PortLocks, choose_ports
@@ -46,10 +46,10 @@ class Servers:
     async def brokers(self) -> list[int]:
         return self.registered
 
-    async def settings_of_all_brokers(self) -> dict[str, str]:
+    async def cluster_wide_configs(self) -> dict[str, str]:
         return self.of_all
 
-    async def set_for_all_brokers(self, settings: Mapping[str, str]) -> None:
+    async def set_cluster_wide_configs(self, settings: Mapping[str, str]) -> None:
         self.of_all |= settings
 
     async def close(self) -> None: ...
@@ -66,13 +66,13 @@ class Servers:
     ) -> ZooKeeperServer:
         members = tuple(Member(3001 + n, HOST, self.ports[3 + n]) for n in range(size))
         ensemble = Ensemble(
-            me=members[index],
+            local_member=members[index],
             members=members,
             client_port=self.ports[index],
             directory=str(self.directory / volume / str(index)),
             is_confluents=False,
         )
-        return ZooKeeperServer(ZooKeeper(ensemble=ensemble, settings=()), lambda: has_topics)
+        return ZooKeeperServer(ZooKeeperPlan(ensemble=ensemble, settings=()), lambda: has_topics)
 
     @asynccontextmanager
     async def running(
@@ -92,8 +92,10 @@ class Servers:
         return (await find_cluster(connect_to(self.ports[index], request), "/data", DEADLINE_MS))[0]
 
 
-def connect_to(port: int, request: Request = NEW) -> Connect:
-    return Connect(entry=CONNECT, addresses=((HOST, port),), request=request, is_confluents=False)
+def connect_to(port: int, request: Request = NEW) -> ZooKeeperConnect:
+    return ZooKeeperConnect(
+        entry=CONNECT, addresses=((HOST, port),), request=request, is_confluents=False
+    )
 
 
 @pytest.fixture
@@ -156,10 +158,10 @@ async def test_a_container_gives_up_its_node_only_without_topics(
         for data in (b"\0\0\0\x2c", b"klam{\n", b"klam{}\n"):
             await send(HOST, servers.ports[0], data)
         assert await send(HOST, servers.ports[0], b"ruok\n") == b"imok"
-        assert not member.is_wanted.is_set()
+        assert not member.cluster_requested.is_set()
         response = await send_request(HOST, servers.ports[0], NEW)
     assert response is not None
-    assert bool(response.refusal) == has_topics != member.is_wanted.is_set()
+    assert bool(response.refusal) == has_topics != member.cluster_requested.is_set()
 
 
 @pytest.mark.parametrize(

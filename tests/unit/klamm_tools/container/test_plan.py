@@ -12,15 +12,15 @@ from klamm_tools import server
 from klamm_tools.container.membership import Response
 from klamm_tools.container.plan import (
     DEFAULT_CLUSTER_ID,
-    Node,
+    NodePlan,
     Plan,
     RunKlammUp,
-    Undecided,
-    ZooKeeper,
-    joined,
+    UndecidedPlan,
+    ZooKeeperPlan,
     node_environment,
     plan,
     plan_zookeeper,
+    settings_for_cluster,
 )
 
 MOUNTED = "a volume"
@@ -45,7 +45,7 @@ class Container:
     def can_write(self, directory: str) -> bool:
         return not any(directory.startswith(at) for at in self.files if self.files[at] == READ_ONLY)
 
-    def is_own(self, host: str) -> bool:
+    def resolves_to_self(self, host: str) -> bool:
         return host == self.hostname
 
     def output(self, command: str) -> str | None:
@@ -65,7 +65,7 @@ def planned(variables: str, files: Mapping[str, str] | None = None, argv: str = 
 
 def started(node: Plan, *, is_confluents: bool = False) -> dict[str, str]:
     """The settings that the node's processes get, which must be valid."""
-    assert isinstance(node, Node)
+    assert isinstance(node, NodePlan)
     settings = node.settings
     if node.connect is not None:
         response = Response(
@@ -74,7 +74,7 @@ def started(node: Plan, *, is_confluents: bool = False) -> dict[str, str]:
             broker_id=1001,
             is_confluents=is_confluents,
         )
-        settings = joined(node, response, "zk:2888")
+        settings = settings_for_cluster(node, response, "zk:2888")
     received = from_environment(node_environment({}, settings))
     server.commands(received)
     return {given.key: given.text for given in received}
@@ -241,7 +241,7 @@ def test_a_broker_asks_with_its_cluster_path_and_the_controllers_settings() -> N
         "KAFKA_ZOOKEEPER_CONNECT=a:1,b,[::1]/kafka/ KAFKA_MIN_INSYNC_REPLICAS=2 KAFKA_BROKER_RACK=r"
     )
     node = planned(variables, {"/var/lib/klamm/meta.properties": META})
-    assert isinstance(node, Node)
+    assert isinstance(node, NodePlan)
     assert node.connect is not None
     assert node.connect.addresses == (("a", 1), ("b", 2181), ("::1", 2181))
     asked = node.connect.request
@@ -261,7 +261,7 @@ def test_a_single_controller_begins_only_at_its_first_start(
 def test_bitnamis_users_exist_for_plain_and_scram() -> None:
     users = "KAFKA_CLIENT_USERS=a,b KAFKA_CLIENT_PASSWORDS=x,y"
     node = planned(f"{ZK} KAFKA_CFG_LISTENERS=PLAINTEXT://:1,SASL_PLAINTEXT://:2 {users}")
-    assert isinstance(node, Node)
+    assert isinstance(node, NodePlan)
     assert started(node)[PLAIN_KEY].endswith(' user_a="x" user_b="y";')
     assert "user_user" not in started(node)[PLAIN_KEY]
     assert {(user.mechanism[-3:], user.name, user.password) for user in node.scram_users} == {
@@ -273,8 +273,8 @@ def test_only_an_empty_directory_is_formatted() -> None:
     variables = f"{KRAFT} STORAGE_FORMAT_ARGS=--standalone~-S~'a~b'"
     new = planned(variables)
     used = planned(variables, {"/var/lib/klamm/broker/meta.properties": META})
-    assert isinstance(new, Node)
-    assert isinstance(used, Node)
+    assert isinstance(new, NodePlan)
+    assert isinstance(used, NodePlan)
     assert (new.format_arguments, used.format_arguments) == (("--standalone", "-S", "a b"), ())
 
 
@@ -292,7 +292,7 @@ def test_several_nodes_in_one_container() -> None:
 )
 def test_without_settings_a_container_may_still_become_zookeeper(variables: str) -> None:
     chosen = planned(variables, {"/data": MOUNTED})
-    assert isinstance(chosen, Undecided)
+    assert isinstance(chosen, UndecidedPlan)
     assert started(chosen.node)["process.roles"] == "broker,controller"
     assert chosen.zookeeper.ensemble.directory == "/data/klamm-controller"
 
@@ -359,11 +359,11 @@ def test_a_controller_takes_zookeepers_place(
     variables: str, files: dict[str, str], expected: str
 ) -> None:
     chosen = planned(variables, files)
-    assert isinstance(chosen, ZooKeeper)
+    assert isinstance(chosen, ZooKeeperPlan)
     found = chosen.ensemble
     voters = " ".join(f"{member.node_id}@{member.controller}" for member in found.members)
     directory = found.directory.removesuffix("/klamm-controller")
-    assert f"{found.me.node_id} {found.client_port} {directory} {voters}" == expected
+    assert f"{found.local_member.node_id} {found.client_port} {directory} {voters}" == expected
 
 
 def test_zookeeper_in_a_brokers_container_ignores_the_brokers_settings() -> None:
@@ -409,6 +409,6 @@ def test_bad_input_gets_one_sentence(variables: str, files: dict[str, str], said
 
 def test_an_invalid_value_is_reported_with_the_variable_that_the_user_wrote() -> None:
     node = planned(f"{KRAFT} KAFKA_CFG_NUM_PARTITIONS=many KAFKA_ADVERTISED_LISTENERS=IN://k:1")
-    assert isinstance(node, Node)
+    assert isinstance(node, NodePlan)
     with pytest.raises(StartError, match=r"(?s)KAFKA_CFG_NUM_P.*derived from KAFKA_ADVERTISED_L"):
         server.commands(node.settings)
