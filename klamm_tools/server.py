@@ -200,7 +200,7 @@ async def run(
         by_role: The result of `commands`.
         stop: Set this to request a shutdown.
         environment: The complete environment for the processes.
-        before_broker: WaitReason before the broker starts. Its exceptions propagate to the caller.
+        before_broker: Awaited before the broker starts. Its exceptions propagate to the caller.
 
     Returns:
         0 if `stop` was set and every process shut down cleanly, and 1 otherwise.

@@ -95,8 +95,10 @@ async def start(
 
 async def close_all_but(harness: Harness, kept: Collection[object]) -> None:
     """Kill and forget all applications except some of `harness.applications`."""
-    await asyncio.gather(*(one.close() for one in harness.applications if one not in kept))
-    harness.applications = [one for one in harness.applications if one in kept]
+    await asyncio.gather(
+        *(process.close() for process in harness.applications if process not in kept)
+    )
+    harness.applications = [process for process in harness.applications if process in kept]
 
 
 async def end_for_reset(harness: Harness) -> list[ApplicationProcess]:

@@ -122,8 +122,10 @@ async def _revoke_partitions(harness: Harness, group: str, *, expels: bool) -> N
 
 async def coordinator(harness: Harness, group: str) -> str:
     """The name of the broker that coordinates a consumer group. The group need not exist."""
-    found = await observe(harness, lambda client: client.coordinator(CoordinatorType.GROUP, group))
-    return f"broker-{found.broker_id}"
+    response = await observe(
+        harness, lambda client: client.coordinator(CoordinatorType.GROUP, group)
+    )
+    return f"broker-{response.broker_id}"
 
 
 async def configure_group(harness: Harness, /, name: str, **config: str | int) -> None:
@@ -172,14 +174,17 @@ async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
 async def observe(harness: Harness, work: Callable[[KafkaClient], Awaitable[Result]]) -> Result:
     """Run `work` with a broker client whose requests are immune to faults."""
     servers = harness.local.bootstrap_servers
-    missing = majority.why_missing(harness)
-    timeout_s = WITHOUT_MAJORITY_S + harness.extra_wait_s if missing else TIMEOUT_S
+    no_majority_reason = majority.why_no_majority(harness)
+    timeout_s = WITHOUT_MAJORITY_S + harness.extra_wait_s if no_majority_reason else TIMEOUT_S
     try:
         return await KafkaClient.call(
             servers, timeout_s, harness.security, work, client_id=OBSERVER
         )
     except UnreachableError as error:
-        if missing:
-            why = f"a coordinator or leader is missing, and none can be elected, because {missing}"
+        if no_majority_reason:
+            why = (
+                "a coordinator or leader is missing, and none can be elected, because "
+                f"{no_majority_reason}"
+            )
             raise NoMajorityError(why) from error
         raise

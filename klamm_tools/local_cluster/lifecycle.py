@@ -330,12 +330,12 @@ def _stop_orphans(directory: Path) -> bool:
                     os.kill(orphan.pid, number)
             if number is signal.SIGCONT:
                 continue
-            if _wait_ended(orphans, directory):
+            if _wait_for_exit(orphans, directory):
                 break
     return any_ran
 
 
-def _wait_ended(nodes: Sequence[NodeEntry], directory: Path) -> bool:
+def _wait_for_exit(nodes: Sequence[NodeEntry], directory: Path) -> bool:
     return _wait(
         lambda: not any(state.is_node_running(directory, node) for node in nodes), STOP_TIMEOUT_S
     )

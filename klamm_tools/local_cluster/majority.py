@@ -39,7 +39,7 @@ def _status(harness: Harness) -> QuorumStatus:
     return combine(Survey(), LocalControllers(controllers, network.cut_links, cuts))
 
 
-def why_missing(harness: Harness) -> str:
+def why_no_majority(harness: Harness) -> str:
     """Why no running controller can reach a majority of the controllers; empty if one can."""
     status = _status(harness)
     return "" if status.electable else wording.problem(status, status.name)
@@ -48,7 +48,7 @@ def why_missing(harness: Harness) -> str:
 def why_blocked(harness: Harness, node: str) -> str:
     """A sentence about what may keep a started node from becoming ready. It is empty if the
     controllers can elect a leader, and the node can reach whichever one wins."""
-    if why := why_missing(harness):
+    if why := why_no_majority(harness):
         return f"{node} is waiting for a majority of the controllers; {why}."
     network = harness.local.network
     if unreachable := [name for name in _status(harness).electable if network.is_cut(node, name)]:
@@ -74,5 +74,5 @@ async def check(harness: Harness) -> None:
     try:
         await harness.queries.describe_cluster(DescribeClusterRequest(), grace_ms)
     except UnreachableError:
-        if why := why_missing(harness):
+        if why := why_no_majority(harness):
             raise NoMajorityError(why) from None

@@ -147,13 +147,13 @@ async def bring_back(harness: Harness, node: str) -> None:
     Raises:
         StartError: The node does not start.
     """
-    wanted = {outage.state for outage in harness.outages if outage.node == node}
+    outage_states = {outage.state for outage in harness.outages if outage.node == node}
     state = harness.nodes[node]
-    if state == "paused" and "paused" not in wanted:
+    if state == "paused" and "paused" not in outage_states:
         await resume(harness, node)
-    elif state == "down" and "down" not in wanted:
+    elif state == "down" and "down" not in outage_states:
         await start_node(harness, node)
-        if "paused" in wanted:
+        if "paused" in outage_states:
             await pause(harness, node)
 
 

@@ -100,7 +100,7 @@ async def records(harness: Harness, topic: str, *fields: str, text: bool = True)
         raise ValueError(f"unknown record field {unknown[0]}; the fields are {', '.join(FIELDS)}")
     stored = await _stored_records(harness, topic)
     try:
-        return [_selected(record, fields, is_text=text) for record in stored]
+        return [_select_fields(record, fields, is_text=text) for record in stored]
     except UnicodeDecodeError as error:
         raise ValueError(f"a record in {topic} is not text ({error}): use text=False") from None
 
@@ -147,9 +147,9 @@ async def describe(harness: Harness, topic: str) -> list[metadata_pb2.Topic]:
         NoMajorityError: Neither the controllers nor the brokers can tell who leads.
         KlammError: No controller has responded.
     """
-    if majority.why_missing(harness):
+    if majority.why_no_majority(harness):
         brokers = harness.local.layout.brokers
-        queries = (_topic_at(harness, broker.address, topic) for broker in brokers)
+        queries = (_topic_from_broker(harness, broker.address, topic) for broker in brokers)
         views = {
             broker.node_id: view
             for broker, view in zip(brokers, await asyncio.gather(*queries), strict=True)
@@ -166,7 +166,9 @@ async def describe(harness: Harness, topic: str) -> list[metadata_pb2.Topic]:
         raise NoMajorityError(why) from None
 
 
-async def _topic_at(harness: Harness, address: str, topic: str) -> MetadataResponseTopic | None:
+async def _topic_from_broker(
+    harness: Harness, address: str, topic: str
+) -> MetadataResponseTopic | None:
     """What one broker knows about a topic; None if the broker does not respond."""
     client = KafkaClient(address, READ_S, harness.security, client_id=OBSERVER)
     with closing(client), suppress(KlammError):
@@ -282,16 +284,18 @@ class _Leader:
         if position >= end:
             # A sweep calls a record lost only if it has seen a fetch that looked for it.
             await self._fetch(position)
-        found: list[StoredRecord] = []
+        partition_records: list[StoredRecord] = []
         while position < end:
             data = await self._fetch(position)
             fetched = decode_batches(data.received_records, position, data.aborted_transactions)
             if fetched.end <= position:
                 why = f"{self._name} has returned no records at offset {position}, before its end"
                 raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, why)
-            found += (StoredRecord(self._partition.partition, record) for record in fetched.records)
+            partition_records += (
+                StoredRecord(self._partition.partition, record) for record in fetched.records
+            )
             position = fetched.end
-        return found
+        return partition_records
 
     async def _wait_for_high_watermark(self, settle_s: float) -> int:
         """The high watermark. A new leader withholds it until enough followers have confirmed the
@@ -301,9 +305,9 @@ class _Leader:
             KlammError: As `_read_topic`.
         """
         deadline_s = time.monotonic() + settle_s
-        is_late = False
-        while not is_late:
-            is_late = time.monotonic() >= deadline_s
+        is_past_deadline = False
+        while not is_past_deadline:
+            is_past_deadline = time.monotonic() >= deadline_s
             try:
                 return await self._list_offset(Timestamp.LATEST)
             except ApiError as error:
@@ -325,7 +329,7 @@ class _Leader:
         deadline_s = time.monotonic() + settle_s
         stable = await self._list_offset(Timestamp.LATEST, READ_COMMITTED)
         while stable < high_watermark:
-            is_late = time.monotonic() >= deadline_s
+            is_past_deadline = time.monotonic() >= deadline_s
             is_open = await self._is_open_at(stable)
             # If the offset has moved meanwhile, the open transaction may be the producer's next.
             before = stable
@@ -333,7 +337,7 @@ class _Leader:
             if stable == before:
                 if is_open:
                     break
-                if is_late:
+                if is_past_deadline:
                     raise self._incomplete(
                         f"the transaction at offset {stable} may have ended, but its marker is not "
                         "committed. That needs the transaction's coordinator, and at least "
@@ -357,14 +361,14 @@ class _Leader:
             return False
         request = ListTransactionsRequest(state_filters=[], producer_id_filters=ids)
 
-        async def states_at(broker: Address) -> list[str]:
+        async def states_from_broker(broker: Address) -> list[str]:
             try:
                 response = await self._client.send(broker, request, fail_fast=True)
             except KlammError:  # Only the coordinator has to respond.
                 return []
             return [listed.transaction_state for listed in response.transaction_states]
 
-        states = [*chain(*await asyncio.gather(*map(states_at, self._brokers.values())))]
+        states = [*chain(*await asyncio.gather(*map(states_from_broker, self._brokers.values())))]
         return bool(states) and not any(state.startswith("Prepare") for state in states)
 
     def _incomplete(self, why: str) -> ApiError:
@@ -413,7 +417,7 @@ class _Leader:
         return data
 
 
-def _selected(stored: StoredRecord, fields: tuple[str, ...], *, is_text: bool) -> Any:
+def _select_fields(stored: StoredRecord, fields: tuple[str, ...], *, is_text: bool) -> Any:
     """The named field of a record, or a tuple of several.
 
     Raises:

@@ -43,7 +43,9 @@ async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
     async def has_leaders() -> bool:
         nonlocal described
         described = await topics(harness, topic)
-        return bool(described) and all(each.leader_id >= 0 for each in described[0].partitions)
+        return bool(described) and all(
+            partition_info.leader_id >= 0 for partition_info in described[0].partitions
+        )
 
     await until(harness, has_leaders, f"leaders of {topic}")
     last = len(described[0].partitions) - 1
@@ -64,10 +66,10 @@ async def active_controller(harness: Harness) -> str:
 async def in_sync(harness: Harness, *names: str) -> bool:
     """Whether all replicas of the topics with these names are in sync. By default, all topics are
     checked. A topic that does not exist is not in sync."""
-    found = await topics(harness, *names)
-    return {topic.name for topic in found}.issuperset(names) and all(
+    described = await topics(harness, *names)
+    return {topic.name for topic in described}.issuperset(names) and all(
         set(partition.isr) == set(partition.replicas)
-        for topic in found
+        for topic in described
         for partition in topic.partitions
     )
 

@@ -32,7 +32,9 @@ async def timeline(harness: Harness, since: float = 0.0) -> str:
     events = [*harness.actions, *await _decisions(harness)]
     events += [event for application in harness.applications for event in application.events]
     for injected in harness.faults:
-        events += [(at_s, f"fault at {at}: {injected.fault}") for at_s, at in injected.first_hits]
+        events += [
+            (at_s, f"fault at {broker}: {injected.fault}") for at_s, broker in injected.first_hits
+        ]
     lines = [
         f"{datetime.fromtimestamp(at_s).astimezone():%H:%M:%S.%f}"[:-3] + f"  {text}"
         for at_s, text in sorted(events, key=lambda event: event[0])

@@ -9,7 +9,7 @@ from klamm.v1 import admin_pb2, metadata_pb2
 from klamm_tools.local_cluster import majority, status
 from klamm_tools.local_cluster.harness import Harness
 
-_CLIENTS_NAMES = {"num_partitions": "partitions", "replication_factor": "replicas"}
+_ARGUMENT_BY_CLIENT_NAME = {"num_partitions": "partitions", "replication_factor": "replicas"}
 """The arguments of `create_topic`, by the names that they have in Kafka's Python clients."""
 
 
@@ -37,7 +37,7 @@ async def create_topic(
         ValueError: `num_partitions` or `replication_factor` is given instead of `partitions` or
             `replicas`.
     """
-    for wrong, right in _CLIENTS_NAMES.items():
+    for wrong, right in _ARGUMENT_BY_CLIENT_NAME.items():
         if wrong in config:
             raise ValueError(f"create_topic: unknown argument {wrong}; use {right}={config[wrong]}")
     for argument, count in (("partitions", partitions), ("replicas", replicas)):
@@ -72,7 +72,7 @@ async def lack_of_replicas(harness: Harness, topic: str) -> str:
     replicas are in sync, or about the controllers if they have no majority. Otherwise it is
     empty."""
     request = metadata_pb2.DescribeTopicsRequest(names=[topic])
-    if why := majority.why_missing(harness):
+    if why := majority.why_no_majority(harness):
         return f"no topic can be created, and no leader or ISR can change, because {why}"
     with suppress(KlammError):
         for described in (await harness.queries.describe_topics(request)).topics:

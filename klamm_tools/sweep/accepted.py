@@ -26,10 +26,10 @@ class Accepted(NamedTuple):
     def __str__(self) -> str:
         return " | ".join(self)
 
-    def is_about(self, what: str) -> bool:
+    def matches_fault(self, what: str) -> bool:
         """Whether this finding is about the given fault. The request's number is ignored, because
         which request first shows a bug depends on how the client batched its records."""
-        first, second = (re.sub(r"\bthe \d+(st|nd|rd|th) ", "", one) for one in (self.what, what))
+        first, second = (re.sub(r"\bthe \d+(st|nd|rd|th) ", "", text) for text in (self.what, what))
         return first == second
 
 
@@ -40,7 +40,7 @@ def read_accepted(explicit_path: Path | None, directory: Path) -> list[Accepted]
         ValueError: The file cannot be read. The message names it, and the line.
     """
     path = explicit_path or directory / FILE
-    found = []
+    findings = []
     try:
         with path.open("rb") as file:
             data = file.read(BYTES_MAX + 1)
@@ -60,5 +60,5 @@ def read_accepted(explicit_path: Path | None, directory: Path) -> list[Accepted]
             if parts is None:
                 form = f"TEST | HARM | FAULT, where HARM is one of {', '.join(HARMS)}"
                 raise ValueError(f"{path}, line {number}: must be {form}")
-            found.append(Accepted(*parts.groups()))
-    return found
+            findings.append(Accepted(*parts.groups()))
+    return findings

@@ -106,9 +106,9 @@ def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> 
             result.error = errors.Error(f"the command was stopped {why}")
         elif status != 0:
             exit_text = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
-            result.error = errors.of_command(result.output, exit_text)
+            result.error = errors.from_command(result.output, exit_text)
         result = watch.run(Watch.finish, result)
-        result.can_kill = False  # The command knows the address of only one broker.
+        result.can_lose_broker = False  # The command knows the address of only one broker.
     finally:
         kafka.remote.run(applications.close_all_but, ())
     return result
@@ -166,18 +166,18 @@ def _end(process: "subprocess.Popen[bytes]") -> None:
 def _signals_deferred() -> Iterator[Sequence[int]]:
     """Defer Ctrl-C, SIGTERM and SIGHUP until after the block, and yield the signals that have
     arrived."""
-    waiting: list[int] = []
+    deferred: list[int] = []
     previous_handlers = {
-        number: signal.signal(number, lambda sent, _: waiting.append(sent))
+        number: signal.signal(number, lambda sent, _: deferred.append(sent))
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
         if signal.getsignal(number) is not signal.SIG_IGN
     }
     try:
-        yield waiting
+        yield deferred
     finally:
         for number, handler in previous_handlers.items():
             signal.signal(number, handler)
-    for sent in waiting:
+    for sent in deferred:
         signal.raise_signal(sent)
 
 

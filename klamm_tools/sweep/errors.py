@@ -31,7 +31,7 @@ _NOT_A_MEMBER = (
     "|not aware of this member|member is not known|illegal generation|generation id is not valid"
     "|assignment lost|member epoch|fenced"
 )
-_NAMES: Mapping[str, str] = {
+_ERROR_PATTERNS: Mapping[str, str] = {
     "TOPIC_AUTHORIZATION_FAILED": "topic authorization|not authorized",
     "NOT_ENOUGH_REPLICAS": "not enough (in sync )?replicas|fewer in sync replicas",
     "COORDINATOR_LOAD_IN_PROGRESS": "load in progress|coordinator is loading|still loading offsets",
@@ -46,7 +46,7 @@ _NAMES: Mapping[str, str] = {
 words. The clients are Java's, librdkafka, kafka-python, aiokafka, KafkaJS, Sarama, kafka-go and
 franz-go."""
 
-_CHECK = re.compile(
+_FAILED_CHECK = re.compile(
     r"Assertion\w*Error|^E\s+(assert|Failed:) |^\s*expect\(|Error Trace:|^\s+\w+_test\.go:\d+: "
     r"|^(E\s+)?([\w.]+\.)?TimeoutError"
 )
@@ -84,10 +84,13 @@ class Error:
     def comes_from(self, then: str) -> bool:
         """Whether this is the error that clients report after a fault with this outcome."""
         words = re.sub("[^a-z\n]+", " ", re.sub("(?<=[a-z])(?=[A-Z])", " ", self.reasons).lower())
-        return then in _NAMES and re.search(rf"\b({_NAMES[then]})\b", words) is not None
+        return (
+            then in _ERROR_PATTERNS
+            and re.search(rf"\b({_ERROR_PATTERNS[then]})\b", words) is not None
+        )
 
 
-def of_exception(error: BaseException, root: PurePath) -> Error:
+def from_exception(error: BaseException, root: PurePath) -> Error:
     """The error of a test in this process. Files below `root` are named relative to it."""
     location = ""
     for frame, number in traceback.walk_tb(error.__traceback__):
@@ -95,43 +98,45 @@ def of_exception(error: BaseException, root: PurePath) -> Error:
             file = PurePath(frame.f_code.co_filename.rpartition("/site-packages/")[2])
             location = f"{file.relative_to(root) if file.is_relative_to(root) else file}:{number}: "
     reasons = [
-        _line(one)
-        for one in _with_causes(error)
+        _line(cause)
+        for cause in _with_causes(error)
         # `pytest.fail` does not raise an Exception, and `kafka.until` raises a TimeoutError in the
         # test's own words.
-        if isinstance(one, Exception) and not isinstance(one, AssertionError | TimeoutError)
+        if isinstance(cause, Exception) and not isinstance(cause, AssertionError | TimeoutError)
     ]
     return Error(location + _line(error), "\n".join(reasons))
 
 
-def of_command(output: str, exit_text: str) -> Error:
+def from_command(output: str, exit_text: str) -> Error:
     """The error of a test that is a program, based on its output and how it ended. A failed check
     takes precedence over any other error, because clients also log errors that they have
     handled."""
     lines = output.splitlines()
-    if checks := [line for line in lines if _CHECK.search(line)]:
+    if checks := [line for line in lines if _FAILED_CHECK.search(line)]:
         return Error(f"{exit_text}: {checks[0].strip()}")
-    return of_application(output, exit_text) if any(map(_ERROR.search, lines)) else Error(exit_text)
+    return (
+        from_application(output, exit_text) if any(map(_ERROR.search, lines)) else Error(exit_text)
+    )
 
 
-def of_application(output: str, exit_text: str) -> Error:
+def from_application(output: str, exit_text: str) -> Error:
     """The error with which a program has ended: the last one in its output."""
     lines = [line for line in output.splitlines() if line.strip()]
     errors = [index for index, line in enumerate(lines) if _ERROR.search(line)]
     if not errors:
         return Error(": ".join([exit_text, *lines[-1:]]), "\n".join(lines[-LAST_LINES:]))
     causes = [lines[index] for index in errors] if _CHAINED.search(output) else []
-    reasons = [line for line in (*causes, *lines[errors[-1] :]) if not _CHECK.search(line)]
+    reasons = [line for line in (*causes, *lines[errors[-1] :]) if not _FAILED_CHECK.search(line)]
     return Error(f"{exit_text}: {lines[errors[-1]].strip()}", "\n".join(reasons))
 
 
 def _with_causes(error: BaseException) -> Iterator[BaseException]:
-    waiting = [error]
+    queue = [error]
     for _ in range(CAUSES_MAX):
-        if waiting:
-            yield (one := waiting.pop(0))
-            waiting += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
-            waiting += filter(None, [one.__cause__ or one.__context__])
+        if queue:
+            yield (cause := queue.pop(0))
+            queue += cause.exceptions if isinstance(cause, BaseExceptionGroup) else ()
+            queue += filter(None, [cause.__cause__ or cause.__context__])
 
 
 def _line(error: BaseException) -> str:

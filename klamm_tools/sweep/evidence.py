@@ -32,8 +32,8 @@ def read_logs(
             # Without a leader, the last one that was in sync has all records.
             leader = partition.leader_id if partition.leader_id >= 0 else [*partition.isr, -1][0]
             try:
-                found = directory / f"broker-{leader}" / "data" / str(topic_partition)
-                logs[topic_partition] = list(_batches(found, deadline_s))
+                partition_dir = directory / f"broker-{leader}" / "data" / str(topic_partition)
+                logs[topic_partition] = list(_batches(partition_dir, deadline_s))
             except (OSError, ValueError, CorruptBatchError, TimeoutError) as error:
                 unread[topic_partition] = str(error)
     return logs, unread

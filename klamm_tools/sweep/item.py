@@ -82,7 +82,7 @@ class SweptRun:
             # A fault that is set in the test does not see the requests of fixtures.
             self.result.fixture_matches = self.watch.read("matches")
         began_s = _now_s()
-        with self._limited(self._limit_s, self._why_to_stop):
+        with self._time_limit(self._limit_s, self._why_to_stop):
             yield
         self.result.took_s = _now_s() - began_s
 
@@ -93,7 +93,7 @@ class SweptRun:
             if self.watch is not None:
                 self.result = self.watch.run(Watch.finish, self.result)
         finally:
-            with self._limited(self._limit_s + TEARDOWN_S):
+            with self._time_limit(self._limit_s + TEARDOWN_S):
                 yield
             self._end_fixtures()
 
@@ -107,11 +107,11 @@ class SweptRun:
             definition, request = self._fixtures.pop()
             if definition.cached_result is not None:
                 ignored = Exception, StillRunning, asyncio.CancelledError  # The run has failed.
-                with suppress(*ignored), self._limited(self._limit_s + TEARDOWN_S):
+                with suppress(*ignored), self._time_limit(self._limit_s + TEARDOWN_S):
                     definition.finish(request)
 
     @contextmanager
-    def _limited(self, limit_s: float, why_to_stop: Callable[[], str] = str) -> Iterator[None]:
+    def _time_limit(self, limit_s: float, why_to_stop: Callable[[], str] = str) -> Iterator[None]:
         """Stop the block after a time, or as soon as `why_to_stop` gives a reason."""
         end_s = _now_s() + limit_s
 
@@ -141,7 +141,7 @@ class SweptRun:
             captured = (text for title, text in report.sections if title.startswith("Captured"))
             result.output = "\n".join(captured)[-OUTPUT_CHARACTERS_MAX:]
             if report.failed and call.excinfo is not None:
-                result.error = errors.of_exception(call.excinfo.value, self._item.config.rootpath)
+                result.error = errors.from_exception(call.excinfo.value, self._item.config.rootpath)
             elif report.failed:  # As for a test that should have failed.
                 result.error = errors.Error(report.longreprtext.partition("\n")[0])
 

@@ -98,32 +98,36 @@ def _is_lost(fault: Fault, run: Run, baseline: Sequence[Run], diff: Difference) 
     is_missing = diff.has_fewer if diff.has_output else was_refused
     if not is_missing or not (diff.has_all_input or was_refused):
         return False
-    if diff.has_output and diff.uncommitted is not None:
-        return diff.uncommitted == 0
+    if diff.has_output and diff.lag is not None:
+        return diff.lag == 0
     # No commit says that the work was done, so the record is lost if somebody came to read it and
     # nobody got the error.
-    refused = (one for one in run.requests if one.api == "Produce" and not one.is_done)
-    written = {topic for one in refused for topic in topics_of(one)} | outputs(baseline[0].requests)
-    reads = (one for one in run.requests if one.api in ("Fetch", "ListOffsets"))
-    is_sought = any(written.intersection(topics_of(one)) for one in reads)
-    is_raised = any(one.comes_from(fault.then) for one in (run.error, *run.crashes) if one)
+    refused = (
+        request for request in run.requests if request.api == "Produce" and not request.is_done
+    )
+    written = {topic for request in refused for topic in topics_of(request)} | outputs(
+        baseline[0].requests
+    )
+    reads = (request for request in run.requests if request.api in ("Fetch", "ListOffsets"))
+    is_sought = any(written.intersection(topics_of(request)) for request in reads)
+    is_raised = any(error.comes_from(fault.then) for error in (run.error, *run.crashes) if error)
     return run.error is not None and not is_raised and is_sought
 
 
 def _is_stuck(fault: Fault, run: Run, baseline: Sequence[Run], diff: Difference) -> bool:
-    if _count_gone(run) > max(map(_count_gone, baseline)):
+    if _count_exited(run) > max(map(_count_exited, baseline)):
         return True
     if run.error is None or run.error.comes_from(fault.then):
         return False
     if diff.has_output:
-        return diff.has_fewer and bool(diff.uncommitted)
+        return diff.has_fewer and bool(diff.lag)
     # Only commits show such a consumer's progress, and it need not repeat a commit that got an
     # error.
-    return bool(diff.uncommitted) and not (fault.api == "OffsetCommit" and fault.error)
+    return bool(diff.lag) and not (fault.api == "OffsetCommit" and fault.error)
 
 
-def _count_gone(run: Run) -> int:
-    return sum(application.is_gone for application in run.applications)
+def _count_exited(run: Run) -> int:
+    return sum(application.has_exited for application in run.applications)
 
 
 def describe_run(run: Run, diff: Difference) -> list[str]:
@@ -133,14 +137,14 @@ def describe_run(run: Run, diff: Difference) -> list[str]:
         lines.append("With enable.idempotence=true, brokers recognize a client's own retries.")
     if not diff.has_all_input:
         lines.append("The test ended before it had written all its input.")
-    if diff.uncommitted:
-        lines.append(f"Input records that no group has committed: {diff.uncommitted}.")
-    elif diff.uncommitted == 0 and (diff.has_fewer or (run.error and not diff.has_output)):
+    if diff.lag:
+        lines.append(f"Input records that no group has committed: {diff.lag}.")
+    elif diff.lag == 0 and (diff.has_fewer or (run.error and not diff.has_output)):
         lines.append("All input is committed, so it will not be processed again.")
     for application in run.applications:
         if count := len(application.errors):
-            often = "once" if count == 1 else f"{count} times"
-            lines.append(f"{application.name} failed {often}, with {application.errors[0]}")
-        if application.is_gone:
+            times = "once" if count == 1 else f"{count} times"
+            lines.append(f"{application.name} failed {times}, with {application.errors[0]}")
+        if application.has_exited:
             lines.append(f"{application.name} exited and did not come back.")
     return lines

@@ -25,7 +25,7 @@ REPORTS = pytest.StashKey[list["Report"]]()
 SWEPT = pytest.StashKey["Report"]()
 """In the stash of a test, when its sweep has ended."""
 ACCEPTED = pytest.StashKey[list["Accepted"]]()
-FROM_WORKERS = pytest.StashKey[TemporaryDirectory[str]]()
+WORKER_REPORTS_DIR = pytest.StashKey[TemporaryDirectory[str]]()
 """Holds the workers' files."""
 FILE = "klamm_sweep"
 """The key of a worker's file in its input."""
@@ -103,10 +103,10 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_configure_node(node: Any) -> None:
     """Called before a pytest-xdist worker starts."""
     stash = node.config.stash
-    if FROM_WORKERS not in stash:
-        stash[FROM_WORKERS] = TemporaryDirectory(prefix="klamm-sweep-")
-        node.config.add_cleanup(stash[FROM_WORKERS].cleanup)
-    node.workerinput[FILE] = str(Path(stash[FROM_WORKERS].name, node.gateway.id))
+    if WORKER_REPORTS_DIR not in stash:
+        stash[WORKER_REPORTS_DIR] = TemporaryDirectory(prefix="klamm-sweep-")
+        node.config.add_cleanup(stash[WORKER_REPORTS_DIR].cleanup)
+    node.workerinput[FILE] = str(Path(stash[WORKER_REPORTS_DIR].name, node.gateway.id))
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)
@@ -202,14 +202,16 @@ def _has_swept_nothing(config: pytest.Config) -> bool:
     tell."""
     is_wanted = config.getoption("klamm_sweep") and not config.getoption("collectonly")
     is_worker = hasattr(config, "workerinput")
-    return is_wanted and not is_worker and not any(one.is_swept for one in _summaries(config))
+    return (
+        is_wanted and not is_worker and not any(summary.is_swept for summary in _summaries(config))
+    )
 
 
 def _summaries(config: pytest.Config) -> list["Summary"]:
     """The reports of this process, and those of its workers."""
     summaries = [report.summary() for report in config.stash[REPORTS]]
-    if FROM_WORKERS in config.stash:
-        for file in sorted(Path(config.stash[FROM_WORKERS].name).iterdir()):
+    if WORKER_REPORTS_DIR in config.stash:
+        for file in sorted(Path(config.stash[WORKER_REPORTS_DIR].name).iterdir()):
             from klamm_tools.sweep.report import Summary
 
             summaries += (Summary(*values) for values in json.loads(file.read_text()))

@@ -54,64 +54,70 @@ class Report:
     failed_baseline: Run | None = None
     """A run without faults that has failed, which ends the sweep."""
     planned: list[Trial] = field(default_factory=list)
-    unchosen: list[Trial] = field(default_factory=list)
+    unselected: list[Trial] = field(default_factory=list)
     """The other faults of the full list."""
-    done: int = 0
+    done_count: int = 0
     """How many of the planned faults are done."""
     outcomes: list[Outcome] = field(default_factory=list)
     unconfirmed: Outcome | None = None
     """The outcome of a run that was still being repeated."""
     passed: list[str] = field(default_factory=list)
     """The faults that happened and left nothing to report."""
-    without_hit: list[Trial] = field(default_factory=list)
+    untriggered: list[Trial] = field(default_factory=list)
     """The faults that did not happen, because their request never came."""
 
     @property
     def findings(self) -> list[Outcome]:
         """The findings that are not accepted."""
-        return [one for one in self.outcomes if one.is_finding and not self._matching_accepted(one)]
+        return [
+            outcome
+            for outcome in self.outcomes
+            if outcome.is_finding and not self._matching_accepted(outcome)
+        ]
 
     @property
     def notes(self) -> list[Outcome]:
-        return [one for one in self.outcomes if not one.is_finding]
+        return [outcome for outcome in self.outcomes if not outcome.is_finding]
 
     @property
     def accepted_and_found(self) -> list[Accepted]:
         """The accepted findings that were found again."""
         return [
-            *dict.fromkeys(line for one in self.outcomes for line in self._matching_accepted(one))
+            *dict.fromkeys(
+                line for outcome in self.outcomes for line in self._matching_accepted(outcome)
+            )
         ]
 
     @property
     def accepted_and_gone(self) -> list[Accepted]:
         """This test's accepted findings that were looked for but not found."""
-        untried = [one.what for one in self.unchosen]
-        tried = [one.what for one in self.planned]
+        untried = [trial.what for trial in self.unselected]
+        tried = [trial.what for trial in self.planned]
         return [
             line
             for line in ([] if self.unfinished or self.unsuitable else self.accepted)
             if line.test == self.test and line not in self.accepted_and_found
-            if any(map(line.is_about, tried)) or not any(map(line.is_about, untried))
+            if any(map(line.matches_fault, tried)) or not any(map(line.matches_fault, untried))
         ]
 
     def _matching_accepted(self, outcome: Outcome) -> list[Accepted]:
         return [
             line
             for line in (self.accepted if outcome.is_finding else ())
-            if line[:2] == (self.test, outcome.harm) and line.is_about(outcome.trial.what)
+            if line[:2] == (self.test, outcome.harm) and line.matches_fault(outcome.trial.what)
         ]
 
     def result(self) -> str:
         """The result in one line."""
         if self.unsuitable:
             return f"not swept because {self.unsuitable}"
-        counts = [_counted(len(self.findings), "finding")]
+        counts = [_format_count(len(self.findings), "finding")]
         counts += [f"{len(self.accepted_and_found)} accepted"] if self.accepted_and_found else []
-        counts += [_counted(len(self.notes), "note")] if self.notes else []
+        counts += [_format_count(len(self.notes), "note")] if self.notes else []
         if self.unfinished:
-            found = f"; {', '.join(counts)} in {self.done} of {len(self.planned)} faults"
-            return f"NOT FINISHED because {self.unfinished}{found if self.planned else ''}"
-        return f"{', '.join(counts)} in {_counted(self.done, 'fault')}"
+            progress = f"; {', '.join(counts)} in {self.done_count} of {len(self.planned)} faults"
+            return f"NOT FINISHED because {self.unfinished}{progress if self.planned else ''}"
+        return f"{', '.join(counts)} in {_format_count(self.done_count, 'fault')}"
 
     def summary(self) -> Summary:
         return Summary(self.text(), not self.unsuitable, self.to_dict())
@@ -119,13 +125,14 @@ class Report:
     def text(self) -> str:
         """The report for the terminal, with the findings last. The result is the last line of a
         command's report, and the heading of each pytest report."""
-        lines = [f"Note: {self._outcome_text(one)}" for one in self.notes]
+        lines = [f"Note: {self._outcome_text(outcome)}" for outcome in self.notes]
         lines += [f"Accepted: {line}" for line in self.accepted_and_found]
         lines += [f"Accepted, but no longer found: {line}" for line in self.accepted_and_gone]
         lines += [
-            f"Not tried, because the request was never sent: {t.what}" for t in self.without_hit
+            f"Not tried, because the request was never sent: {trial.what}"
+            for trial in self.untriggered
         ]
-        lines += [f"FINDING: {self._outcome_text(one)}" for one in self.findings]
+        lines += [f"FINDING: {self._outcome_text(outcome)}" for outcome in self.findings]
         if self.unconfirmed is not None:
             lines.append(f"Not confirmed: {self._outcome_text(self.unconfirmed)}")
         lines += _outputs(self.failed_baseline) if self.failed_baseline else ()
@@ -154,8 +161,8 @@ class Report:
         fault = outcome.trial.fault
         fixture_matches = outcome.run.fixture_matches
         if self.command:
-            wanted = json.dumps(fault.to_dict(), ensure_ascii=False)
-            words = ("klamm", "sweep", *self.options, "--fault", wanted, "--", *self.command)
+            fault_json = json.dumps(fault.to_dict(), ensure_ascii=False)
+            words = ("klamm", "sweep", *self.options, "--fault", fault_json, "--", *self.command)
             return ["To run the test with only this fault:", f"  {shlex.join(words)}"]
         where = "once the topic exists" if fault.topic else "at the beginning"
         comment = ""
@@ -174,13 +181,13 @@ class Report:
             "unsuitable": self.unsuitable,
             "unfinished": self.unfinished,
             "planned": len(self.planned),
-            "done": self.done,
-            "findings": [_to_dict(one) for one in self.findings],
-            "notes": [_to_dict(one) for one in self.notes],
+            "done": self.done_count,
+            "findings": [_to_dict(outcome) for outcome in self.findings],
+            "notes": [_to_dict(outcome) for outcome in self.notes],
             "accepted": [str(line) for line in self.accepted_and_found],
             "accepted_and_gone": [str(line) for line in self.accepted_and_gone],
             "passed": self.passed,
-            "without_hit": [trial.what for trial in self.without_hit],
+            "without_hit": [trial.what for trial in self.untriggered],
         }
 
 
@@ -213,7 +220,7 @@ def _indented(lines: Iterable[str]) -> Iterator[str]:
     return (f"  {line}" for line in lines)
 
 
-def _counted(count: int, noun: str) -> str:
+def _format_count(count: int, noun: str) -> str:
     return f"{count or 'no'} {noun}{'' if count == 1 else 's'}"
 
 
@@ -222,7 +229,9 @@ def fault_line(fault: Fault) -> str:
     values = fault.to_dict()
     api = [_quoted(values.pop("api"))] if fault.api else []
     named = [
-        f"{one.name}={_quoted(values[one.name])}" for one in fields(fault) if one.name in values
+        f"{attribute.name}={_quoted(values[attribute.name])}"
+        for attribute in fields(fault)
+        if attribute.name in values
     ]
     return f"kafka.fault({', '.join([*api, *named])})"
 

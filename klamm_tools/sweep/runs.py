@@ -17,7 +17,7 @@ class ApplicationRun(NamedTuple):
     name: str
     errors: Sequence[Error] = ()
     """One error for each time that it failed on its own."""
-    is_gone: bool = False
+    has_exited: bool = False
     """Whether it exited on its own and was not restarted."""
     output: str = ""
     """The end of its log, or of its last failed process's log if there is one."""
@@ -37,7 +37,7 @@ class Run:
     took_s: float = 0.0
     """How long the test took. The time limit of later runs is derived from it."""
     requests: Sequence[RecordedRequest] = ()
-    can_kill: bool = False
+    can_lose_broker: bool = False
     """Whether the test could do without one of the brokers."""
     applications: Sequence[ApplicationRun] = ()
     hits: int = 0
@@ -53,7 +53,7 @@ class Run:
     @property
     def crashes(self) -> list[Error]:
         """The errors with which applications have failed."""
-        return [error for one in self.applications for error in one.errors]
+        return [error for application in self.applications for error in application.errors]
 
 
 def is_from_code_under_test(request: RecordedRequest) -> bool:
@@ -106,7 +106,7 @@ class Difference(NamedTuple):
     """Like `has_more`, for a topic that is written in transactions."""
     has_all_input: bool = True
     """Whether the test got far enough to write as much input as usual."""
-    uncommitted: int | None = None
+    lag: int | None = None
     """The number of input records that no group has committed. None if there is no input, or if
     runs without faults leave some, too."""
 
@@ -115,10 +115,13 @@ def difference(baseline: Sequence[Run], run: Run, injected_count: int = 0) -> Di
     """Compare a run's data with that of runs without faults. Values are compared if those runs
     agree on them, and otherwise record counts, if they agree on those. `injected_count` is the
     number of records that a fault added to the input."""
-    stable_names = set.intersection(*(set(one.topics) for one in baseline))
+    stable_names = set.intersection(*(set(baseline_run.topics) for baseline_run in baseline))
     # A consumer that is stuck may not have fetched its input.
     input_topics = inputs(run.requests) | (inputs(baseline[0].requests) & stable_names)
-    first, *others = (_output_values(one, stable_names, inputs(one.requests)) for one in baseline)
+    first, *others = (
+        _output_values(baseline_run, stable_names, inputs(baseline_run.requests))
+        for baseline_run in baseline
+    )
     if unknown := outputs(run.requests) - run.topics.keys():
         # The test has deleted these topics, or they could not be read. That is not a loss.
         first = {key: first[key] for key in first.keys() & stable_names - unknown}
@@ -127,16 +130,16 @@ def difference(baseline: Sequence[Run], run: Run, injected_count: int = 0) -> Di
     topics_with_duplicates = set()
     compared_count = 0
     surplus = sum(values.total() for key, values in actual.items() if not first.get(key))
-    elsewhere = surplus  # Such as dead letters.
+    other_topics_count = surplus  # Such as dead letters.
     for key, expected in sorted(first.items()):
         if not expected or any(
-            one.get(key, Counter()).total() != expected.total() for one in others
+            other.get(key, Counter()).total() != expected.total() for other in others
         ):
             continue
         values = actual.get(key, Counter())
         name = key or "The output"
         compared_count += expected.total()
-        more = values.total() - expected.total()
+        extra_count = values.total() - expected.total()
         if all(other.get(key) == expected for other in others):
             missing = expected - values
             extra = values - expected
@@ -147,55 +150,56 @@ def difference(baseline: Sequence[Run], run: Run, injected_count: int = 0) -> Di
             lines += [f"{name} unexpectedly has {_join_values(new)}."] if new else []
             surplus += len(new) - missing.total()
             topics_with_duplicates |= {key} if duplicates else set()
-        elif more:
+        elif extra_count:
             lines += [
                 f"{name} has {values.total()} records, but {expected.total()} without the fault."
             ]
-            surplus += more
-            topics_with_duplicates |= {key} if more > 0 else set()
+            surplus += extra_count
+            topics_with_duplicates |= {key} if extra_count > 0 else set()
     in_transactions = {
         name if name in stable_names else ""
-        for name, one in run.topics.items()
-        if one.is_transactional
+        for name, contents in run.topics.items()
+        if contents.is_transactional
     }
-    left = uncommitted(run, input_topics)
+    input_lag = lag(run, input_topics)
     return Difference(
         lines,
         has_output=compared_count > 0,
         has_fewer=surplus < 0,
-        has_more=bool(topics_with_duplicates) or (compared_count > 0 and surplus > elsewhere),
+        has_more=bool(topics_with_duplicates)
+        or (compared_count > 0 and surplus > other_topics_count),
         has_more_in_transactions=bool(topics_with_duplicates & in_transactions),
         has_all_input=_count(run, input_topics) - injected_count
         >= _count(baseline[0], inputs(baseline[0].requests)),
-        uncommitted=left if left == 0 or commits_all(baseline) else None,
+        lag=input_lag if input_lag == 0 or commits_all(baseline) else None,
     )
 
 
 def commits_all(runs: Sequence[Run]) -> bool:
     """Whether all input was committed in each of these runs."""
-    return all(uncommitted(one, inputs(one.requests)) == 0 for one in runs)
+    return all(lag(run, inputs(run.requests)) == 0 for run in runs)
 
 
-def uncommitted(run: Run, topics: set[str]) -> int | None:
+def lag(run: Run, topics: set[str]) -> int | None:
     """How many records of these topics no group has committed; None if none of them is known."""
     known = topics & run.topics.keys()
-    return sum(run.topics[topic].uncommitted for topic in known) if known else None
+    return sum(run.topics[topic].lag for topic in known) if known else None
 
 
 def _output_values(
     run: Run, stable_names: set[str], input_topics: set[str]
 ) -> dict[str, Counter[bytes | None]]:
     """The values in each output. Outputs whose names are new in each run count as one, named ""."""
-    found: dict[str, Counter[bytes | None]] = {}
+    values: dict[str, Counter[bytes | None]] = {}
     for topic in sorted((outputs(run.requests) - input_topics) & run.topics.keys()):
         key = topic if topic in stable_names else ""
-        found.setdefault(key, Counter()).update(run.topics[topic].values)
-    return found
+        values.setdefault(key, Counter()).update(run.topics[topic].values)
+    return values
 
 
 def _count(run: Run, topics: set[str]) -> int:
     """The number of records in these topics."""
-    return sum(one.values.total() for name, one in run.topics.items() if name in topics)
+    return sum(contents.values.total() for name, contents in run.topics.items() if name in topics)
 
 
 def _join_values(values: Iterable[bytes | None]) -> str:

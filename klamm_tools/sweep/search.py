@@ -10,8 +10,8 @@ from typing import NamedTuple
 from klamm.faults.fault import GROUP_OUTCOMES
 from klamm_tools.sweep.judgement import Outcome, Strictness, judge
 from klamm_tools.sweep.report import Report
-from klamm_tools.sweep.runs import Run, commits_all, difference, inputs, uncommitted
-from klamm_tools.sweep.trials import Scope, Trial, is_chosen, plan_trials
+from klamm_tools.sweep.runs import Run, commits_all, difference, inputs, lag
+from klamm_tools.sweep.trials import Scope, Trial, is_selected, plan_trials
 
 RUN_S = 5.0
 RUN_FACTOR = 2.0
@@ -37,7 +37,7 @@ class Settings(NamedTuple):
     """The time limit of a run without faults."""
     is_all: bool = False
     only: Collection[str] = ()
-    """With `is_all`, it chooses the faults; see `trials.is_chosen`."""
+    """With `is_all`, it chooses the faults; see `trials.is_selected`."""
     strictness: Strictness = Strictness()
 
 
@@ -57,16 +57,18 @@ class Attempt:
         """Whether waiting would change nothing, because the input is committed and the output is
         complete."""
         if not self.baseline:
-            return not uncommitted(run, inputs(run.requests))
+            return not lag(run, inputs(run.requests))
         diff = difference(self.baseline, run)
         has_input = bool(inputs(self.baseline[0].requests))
-        return not diff.has_fewer and (diff.uncommitted == 0 or not has_input)
+        return not diff.has_fewer and (diff.lag == 0 or not has_input)
 
     @property
     def needs_applications(self) -> bool:
         """Whether to stop the test when its applications are gone. In some tests they are jobs,
         which exit on their own."""
-        return bool(self.baseline) and not any(one.is_gone for one in self.baseline[0].applications)
+        return bool(self.baseline) and not any(
+            application.has_exited for application in self.baseline[0].applications
+        )
 
 
 RunTest = Callable[[Attempt], Run]
@@ -98,29 +100,34 @@ def search(
             return
     has_applications = bool(baseline[0].applications)
     # An application knows only one broker's address, and could not start again without that broker.
-    scope = Scope(not has_applications and all(one.can_kill for one in baseline), has_applications)
+    scope = Scope(
+        not has_applications and all(baseline_run.can_lose_broker for baseline_run in baseline),
+        has_applications,
+    )
     for trial in plan_trials(baseline[0].requests, baseline[1].requests, scope):
-        is_wanted = is_chosen(trial, settings.only, is_all=settings.is_all)
-        (report.planned if is_wanted else report.unchosen).append(trial)
+        is_wanted = is_selected(trial, settings.only, is_all=settings.is_all)
+        (report.planned if is_wanted else report.unselected).append(trial)
     if not report.planned:
         report.unsuitable = _why_no_trials(report, baseline)
         report.unfinished = ""
         return
-    searching = _Search(report, run, baseline, settings.strictness, on_progress)
+    trial_runner = _TrialRunner(report, run, baseline, settings.strictness, on_progress)
     for number, trial in enumerate(report.planned, start=1):
         on_progress(f"{number} of {len(report.planned)}: {trial.what}")
-        if any(one.is_finding and one.trial.cause == trial.cause for one in report.outcomes):
+        if any(
+            outcome.is_finding and outcome.trial.cause == trial.cause for outcome in report.outcomes
+        ):
             on_progress("  skipped: a similar fault has already shown a finding")
         else:
-            searching.run_trial(trial)
+            trial_runner.run_trial(trial)
         if report.failed_baseline is not None:
             return
-        report.done = number
-    missed = [trial.what for trial in report.without_hit if trial.is_first]
+        report.done_count = number
+    missed = [trial.what for trial in report.untriggered if trial.is_first]
     report.unfinished = f"the fault was not triggered in two runs: {missed[0]}" if missed else ""
 
 
-class _Search:
+class _TrialRunner:
     """The runs with faults."""
 
     def __init__(
@@ -136,7 +143,7 @@ class _Search:
         self._baseline = baseline
         self._strictness = strictness
         self._on_progress = on_progress
-        self._limit_s = RUN_S + RUN_FACTOR * max(one.took_s for one in baseline)
+        self._limit_s = RUN_S + RUN_FACTOR * max(baseline_run.took_s for baseline_run in baseline)
         self._settle_s = COMMIT_S if commits_all(baseline) else EFFECT_S
 
     def run_trial(self, trial: Trial) -> None:
@@ -164,7 +171,7 @@ class _Search:
         first = report.unconfirmed
         report.unconfirmed = None
         if not run.hits:
-            report.without_hit.append(trial)
+            report.untriggered.append(trial)
         elif outcome is not None:
             report.outcomes.append(outcome)
         elif first is not None:
@@ -181,12 +188,16 @@ class _Search:
 
 def _failure(run: Run) -> str:
     """What went wrong in a run without faults, or ""."""
-    crashed = (f"{one.name} exited with {one.errors[0]}" for one in run.applications if one.errors)
+    crashed = (
+        f"{application.name} exited with {application.errors[0]}"
+        for application in run.applications
+        if application.errors
+    )
     return next(crashed, str(run.error or ""))
 
 
 def _why_no_trials(report: Report, baseline: Sequence[Run]) -> str:
-    if report.unchosen:
+    if report.unselected:
         return "none of the selected faults applies to its requests; the full list has others"
     if not baseline[0].requests:
         return "it sent nothing to the cluster"

@@ -46,11 +46,11 @@ NAME_MAX = 30
 
 DENIED = "TOPIC_AUTHORIZATION_FAILED"
 """The final error of a Produce."""
-_LOADING = "COORDINATOR_LOAD_IN_PROGRESS"
-_TOO_FEW = "NOT_ENOUGH_REPLICAS"
+_LOAD_IN_PROGRESS = "COORDINATOR_LOAD_IN_PROGRESS"
+_NOT_ENOUGH_REPLICAS = "NOT_ENOUGH_REPLICAS"
 """NOT_LEADER_OR_FOLLOWER would also reject the requests in flight, so it would not show what
 happens when later records overtake a retry."""
-_MEMBERSHIP = ("JoinGroup", "Heartbeat", "ConsumerGroupHeartbeat")
+_MEMBERSHIP_APIS = ("JoinGroup", "Heartbeat", "ConsumerGroupHeartbeat")
 
 
 class Kind(NamedTuple):
@@ -81,9 +81,12 @@ projects."""
 KINDS = (
     *FIRST_KINDS,
     *(Kind(api, APPLICATION_KILLED) for api in ("OffsetCommit", "EndTxn", "Produce")),
-    Kind("Produce", _TOO_FEW),
+    Kind("Produce", _NOT_ENOUGH_REPLICAS),
     *(Kind(api, "REBALANCE_IN_PROGRESS") for api in ("OffsetCommit", "TxnOffsetCommit")),
-    *(Kind(api, _LOADING, times=3) for api in ("OffsetCommit", "TxnOffsetCommit", "EndTxn")),
+    *(
+        Kind(api, _LOAD_IN_PROGRESS, times=3)
+        for api in ("OffsetCommit", "TxnOffsetCommit", "EndTxn")
+    ),
     *(Kind(api, RESPONSE_LOST) for api in ("EndTxn", "TxnOffsetCommit", "OffsetCommit")),
     Kind("Produce", REBALANCE, BEFORE),
     Kind("Produce", APPLICATION_STOPPED, BEFORE),
@@ -91,8 +94,8 @@ KINDS = (
     *(Kind(api, APPLICATION_KILLED, BEFORE) for api in ("OffsetCommit", "EndTxn")),
     Kind("EndTxn", "PRODUCER_FENCED"),
     Kind("Fetch", RESPONSE_LATE, times=None),
-    Kind("Produce", _TOO_FEW, times=3),
-    *(Kind(api, _LOADING) for api in ("OffsetCommit", "TxnOffsetCommit", "EndTxn")),
+    Kind("Produce", _NOT_ENOUGH_REPLICAS, times=3),
+    *(Kind(api, _LOAD_IN_PROGRESS) for api in ("OffsetCommit", "TxnOffsetCommit", "EndTxn")),
     *(
         Kind(api, RESPONSE_LOST)
         for api in ("CreateTopics", "CreatePartitions", "DeleteRecords", "DeleteTopics")
@@ -181,7 +184,7 @@ def plan_trials(
     return [*distinct.values()]
 
 
-def is_chosen(trial: Trial, only: Collection[str], *, is_all: bool) -> bool:
+def is_selected(trial: Trial, only: Collection[str], *, is_all: bool) -> bool:
     """Whether a fault of the full list is tried.
 
     Args:
@@ -218,7 +221,8 @@ class _Plan:
             return scope.has_applications
         if kind.then in GROUP_OUTCOMES:
             return any(
-                one.api in _MEMBERSHIP and is_from_code_under_test(one) for one in self._requests
+                request.api in _MEMBERSHIP_APIS and is_from_code_under_test(request)
+                for request in self._requests
             )
         return kind.then != BROKER_KILLED or scope.can_kill_brokers
 
@@ -321,7 +325,9 @@ def _needs_success(kind: Kind) -> bool:
 
 def _partitions(requests: Sequence[RecordedRequest], topic: str) -> set[int]:
     """The partitions of a topic that received records."""
-    produced = (values for one in requests if one.api == "Produce" for values in one.selectors)
+    produced = (
+        values for request in requests if request.api == "Produce" for values in request.selectors
+    )
     return {int(str(values["partition"])) for values in produced if values["topic"] == topic}
 
 
@@ -399,8 +405,8 @@ def _target(
     before: Sequence[RecordedRequest], request: RecordedRequest, topic: str
 ) -> Target | None:
     """None if no other topic is written first, so that counting all requests is exact."""
-    topics = [*dict.fromkeys(name for one in (*before, request) for name in topics_of(one))]
-    after = sum(topic in topics_of(one) for one in before)
+    topics = [*dict.fromkeys(name for sent in (*before, request) for name in topics_of(sent))]
+    after = sum(topic in topics_of(sent) for sent in before)
     return Target(topics.index(topic), after) if after < len(before) else None
 
 

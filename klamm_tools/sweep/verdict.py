@@ -41,7 +41,7 @@ TEXT_MAX = 40
 NOT_CHECKED = "Not checked:"
 """The prefix of lines that are not facts about the data."""
 
-GROUP_OFFSETS = "__consumer_offsets"
+CONSUMER_OFFSETS = "__consumer_offsets"
 _OFFSET_KEY_VERSIONS = (b"\0\0", b"\0\1")
 """The versions that start the keys of committed offsets in this topic, followed by the group, topic
 and partition. In values, the offset follows the version."""
@@ -51,7 +51,7 @@ _ONGOING = 1
 """The status of an open transaction in this topic."""
 _TRANSACTION_VALUE = struct.Struct(">hqhib")
 """The first fields of its values: version, producer id, epoch, timeout and status."""
-_TRANSACTIONAL_ID_AT = 4
+_TRANSACTIONAL_ID_POSITION = 4
 """In its keys, after the version and the length."""
 
 _WITHOUT_RESPONSE = {
@@ -61,7 +61,7 @@ _WITHOUT_RESPONSE = {
     BROKER_KILLED: "the broker was killed after handling the first Produce",
 }
 """What can happen after a request was carried out."""
-_ERRORS = (RESPONSE_LOST, BROKER_KILLED)
+_DISCONNECT_OUTCOMES = (RESPONSE_LOST, BROKER_KILLED)
 """The faults after which a producer reports an error to the application, unless it retries."""
 
 
@@ -91,7 +91,7 @@ class TopicContents(NamedTuple):
     """A topic's contents after a test, excluding aborted and open transactions."""
 
     values: Counter[bytes | None]
-    uncommitted: int
+    lag: int
     """The number of records that are after the committed offsets of all groups."""
     is_transactional: bool
 
@@ -111,7 +111,7 @@ class Evidence:
     """The leaders' logs, including those of internal topics."""
     access_log: Sequence[AffectedPartition | ReadStart] = ()
     """What faults have affected, and where clients have begun to read, in this order."""
-    knows_reads: bool = False
+    has_all_reads: bool = False
     """Whether `access_log` has all reads."""
     unread: Mapping[TopicPartition, str] = field(default_factory=dict)
     """Partitions that could not be looked at, and why."""
@@ -122,56 +122,59 @@ class Evidence:
 def facts(evidence: Evidence) -> list[Fact]:
     """What went wrong. Anything uncertain is left out."""
     topics = _topics(evidence)
-    found = [Fact(FactKind.OTHER, text) for text in _open_transactions(topics, evidence.now_ms)]
+    all_facts = [Fact(FactKind.OTHER, text) for text in _open_transactions(topics, evidence.now_ms)]
     for index, affected in enumerate(evidence.access_log):
         if isinstance(affected, AffectedPartition) and affected.topic in topics:
             if affected.group:
                 rereads = _reread_facts(affected, evidence.access_log[index + 1 :])
-                found += (Fact(FactKind.READ_AGAIN, text) for text in rereads)
+                all_facts += (Fact(FactKind.READ_AGAIN, text) for text in rereads)
             else:
-                found += _produce_facts(topics[affected.topic], affected)
+                all_facts += _produce_facts(topics[affected.topic], affected)
     reads = [start for start in evidence.access_log if isinstance(start, ReadStart)]
-    if evidence.knows_reads and reads:
-        found += (Fact(FactKind.OTHER, text) for text in _never_read(topics, reads))
+    if evidence.has_all_reads and reads:
+        all_facts += (Fact(FactKind.OTHER, text) for text in _never_read_facts(topics, reads))
     for name, topic in topics.items():
         if not _is_internal(name):
-            found += (Fact(FactKind.RESENT, text) for text in _duplicates_at_new_leader(topic))
-    found = list(dict.fromkeys(found))
-    if len(found) > LINES_MAX:
-        found[LINES_MAX:] = [Fact(FactKind.OTHER, f"… and {len(found) - LINES_MAX} more")]
+            all_facts += (Fact(FactKind.RESENT, text) for text in _duplicates_at_new_leader(topic))
+    all_facts = list(dict.fromkeys(all_facts))
+    if len(all_facts) > LINES_MAX:
+        all_facts[LINES_MAX:] = [Fact(FactKind.OTHER, f"… and {len(all_facts) - LINES_MAX} more")]
     for why in dict.fromkeys(evidence.unread.values()):
         partitions = [
             str(partition) for partition, reason in evidence.unread.items() if reason == why
         ]
-        found.append(
+        all_facts.append(
             Fact(FactKind.UNCHECKED, f"{NOT_CHECKED} {join_some(partitions)}, because {why}.")
         )
-    return found
+    return all_facts
 
 
 def contents(evidence: Evidence) -> dict[str, TopicContents]:
     """The topics' contents, excluding internal topics and any that could not be read completely."""
     topics = _topics(evidence)
-    ends = Counter[TopicPartition]()
-    for (_, partition), offset in _committed(topics).items():
-        ends[partition] = max(ends[partition], offset)
+    committed_offsets = Counter[TopicPartition]()
+    for (_, partition), offset in _committed_offsets(topics).items():
+        committed_offsets[partition] = max(committed_offsets[partition], offset)
     unread = {partition.topic for partition in evidence.unread}
-    found = {}
+    by_topic = {}
     for name, topic in topics.items():
-        stored = [
-            one
+        stored_records = [
+            stored
             for log in topic.logs.values()
-            for one in log
-            if one.record.offset
-            < topic.open_transactions.get(one.header.producer_id, {}).get(one.partition, inf)
+            for stored in log
+            if stored.record.offset
+            < topic.open_transactions.get(stored.header.producer_id, {}).get(stored.partition, inf)
         ]
         if not _is_internal(name) and name not in unread:
-            found[name] = TopicContents(
-                Counter(one.record.value for one in stored),
-                sum(one.record.offset >= ends[one.partition] for one in stored),
-                any(one.header.is_transactional for one in stored),
+            by_topic[name] = TopicContents(
+                Counter(stored.record.value for stored in stored_records),
+                sum(
+                    stored.record.offset >= committed_offsets[stored.partition]
+                    for stored in stored_records
+                ),
+                any(stored.header.is_transactional for stored in stored_records),
             )
-    return found
+    return by_topic
 
 
 def _topics(evidence: Evidence) -> dict[str, "_Topic"]:
@@ -179,7 +182,7 @@ def _topics(evidence: Evidence) -> dict[str, "_Topic"]:
     for partition, batches in sorted(evidence.logs.items()):
         topics[partition.topic].add(partition, batches)
     for partition in evidence.unread:
-        topics[partition.topic].is_whole = False
+        topics[partition.topic].is_complete = False
     return topics
 
 
@@ -201,7 +204,7 @@ class _Topic:
     """The records of a topic, without those of aborted transactions."""
 
     def __init__(self) -> None:
-        self.is_whole = True
+        self.is_complete = True
         """Whether every record that was ever stored is known, because none was deleted or
         compacted."""
         self.logs: dict[TopicPartition, list[_StoredRecord]] = {}
@@ -212,27 +215,29 @@ class _Topic:
 
     def add(self, partition: TopicPartition, batches: Iterable[Batch]) -> None:
         """Add the log of a partition."""
-        stored: list[_StoredRecord] = []
+        stored_records: list[_StoredRecord] = []
         aborted: set[int] = set()
         pending: dict[int, list[int]] = defaultdict(list)
         end = 0
         for header, records in batches:
-            is_whole = header.records_count == header.last_offset_delta + 1
-            self.is_whole &= header.base_offset == end and is_whole
+            is_complete = header.records_count == header.last_offset_delta + 1
+            self.is_complete &= header.base_offset == end and is_complete
             end = header.next_offset
             if header.is_control:
                 ended = pending.pop(header.producer_id, [])
                 if control_type(records[0].key) == ControlType.ABORT:
                     aborted.update(ended)
                 continue
-            stored += [_StoredRecord(partition, record, header) for record in records]
+            stored_records += [_StoredRecord(partition, record, header) for record in records]
             if header.is_transactional:
                 pending[header.producer_id] += [record.offset for record in records]
         for producer_id, offsets in pending.items():
             self.open_transactions[producer_id][partition] = offsets[0]
-        self.logs[partition] = [one for one in stored if one.record.offset not in aborted]
-        for one in self.logs[partition]:
-            self.identical[_content(one.record)].append(one)
+        self.logs[partition] = [
+            stored for stored in stored_records if stored.record.offset not in aborted
+        ]
+        for stored in self.logs[partition]:
+            self.identical[_content(stored.record)].append(stored)
 
 
 def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[str]:
@@ -240,7 +245,7 @@ def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[st
     ongoing: dict[str, tuple[int, int]] = {}
     logs = topics[TRANSACTION_STATE].logs if TRANSACTION_STATE in topics else {}
     for _, record, _ in (stored for log in logs.values() for stored in log):
-        name = (record.key or b"")[_TRANSACTIONAL_ID_AT:].decode(errors="replace")
+        name = (record.key or b"")[_TRANSACTIONAL_ID_POSITION:].decode(errors="replace")
         _, producer_id, _, _, status = _TRANSACTION_VALUE.unpack_from(record.value or bytes(17))
         if status != _ONGOING:
             ongoing.pop(name, None)
@@ -265,7 +270,7 @@ def _reread_facts(
     affected: AffectedPartition, later: Iterable[AffectedPartition | ReadStart]
 ) -> Iterator[str]:
     """A client reads records again, because their offset was not committed."""
-    why = _refusal(affected.then)
+    why = _refusal_reason(affected.then)
     if why is None:
         return
     for start in later:
@@ -283,17 +288,17 @@ def _reread_facts(
             return
 
 
-def _never_read(topics: Mapping[str, _Topic], reads: Iterable[ReadStart]) -> Iterator[str]:
+def _never_read_facts(topics: Mapping[str, _Topic], reads: Iterable[ReadStart]) -> Iterator[str]:
     """Records before a group's committed offset that no client has read. The group will not read
     them either."""
     starts: dict[TopicPartition, int] = {}
     for start in reads:
         partition = TopicPartition(start.topic, start.partition)
         starts[partition] = min(start.offset, starts.get(partition, start.offset))
-    for (group, partition), committed in sorted(_committed(topics).items()):
+    for (group, partition), committed in sorted(_committed_offsets(topics).items()):
         log = topics[partition.topic].logs.get(partition, []) if partition.topic in topics else []
         first = min(committed, starts.get(partition, committed))
-        unread = [one.record.offset for one in log if one.record.offset < first]
+        unread = [stored.record.offset for stored in log if stored.record.offset < first]
         if unread:
             which = f"offset {unread[0]}"
             if len(unread) > 1:
@@ -304,29 +309,26 @@ def _never_read(topics: Mapping[str, _Topic], reads: Iterable[ReadStart]) -> Ite
             )
 
 
-def _committed(topics: Mapping[str, _Topic]) -> dict[tuple[str, TopicPartition], int]:
+def _committed_offsets(topics: Mapping[str, _Topic]) -> dict[tuple[str, TopicPartition], int]:
     """The committed offsets of all groups."""
-    found: dict[tuple[str, TopicPartition], int] = {}
-    topic = topics[GROUP_OFFSETS] if GROUP_OFFSETS in topics else _Topic()
+    offsets: dict[tuple[str, TopicPartition], int] = {}
+    topic = topics[CONSUMER_OFFSETS] if CONSUMER_OFFSETS in topics else _Topic()
     for topic_partition, log in topic.logs.items():
         for _, record, header in log:
             key = record.key or b""
-            if key[
-                :2
-            ] not in _OFFSET_KEY_VERSIONS or topic_partition in topic.open_transactions.get(
-                header.producer_id, {}
-            ):
+            open_partitions = topic.open_transactions.get(header.producer_id, {})
+            if key[:2] not in _OFFSET_KEY_VERSIONS or topic_partition in open_partitions:
                 continue
-            group, rest = _string(key[2:])
-            name, rest = _string(rest)
+            group, rest = _read_string(key[2:])
+            name, rest = _read_string(rest)
             partition = TopicPartition(name, int.from_bytes(rest))
-            found.pop((group, partition), None)
+            offsets.pop((group, partition), None)
             if record.value is not None:
-                found[group, partition] = int.from_bytes(record.value[2:10])
-    return found
+                offsets[group, partition] = int.from_bytes(record.value[2:10])
+    return offsets
 
 
-def _string(data: bytes) -> tuple[str, bytes]:
+def _read_string(data: bytes) -> tuple[str, bytes]:
     """A text after its length, and what follows it."""
     end = 2 + int.from_bytes(data[:2])
     return data[2:end].decode(errors="replace"), data[end:]
@@ -341,11 +343,11 @@ def _produce_facts(topic: _Topic, affected: AffectedPartition) -> Iterator[Fact]
         return
     if affected.then in _WITHOUT_RESPONSE:
         yield from _duplicate_facts(topic, partition, affected, sent)
-    elif (why := _refusal(affected.then)) is not None:
+    elif (why := _refusal_reason(affected.then)) is not None:
         yield from _refusal_facts(topic, partition, affected, sent, why)
 
 
-def _refusal(then: str) -> str | None:
+def _refusal_reason(then: str) -> str | None:
     """Why a request was not carried out; None if it was."""
     if then == REQUEST_LOST:
         return "was lost"
@@ -364,25 +366,25 @@ def _duplicate_facts(
     ).items():
         identical = topic.identical.get(content, [])
         offsets = [
-            one.record.offset
-            for one in identical
-            if one.partition == partition
-            and one.record.timestamp_ms == created_ms
-            and one.record.offset >= affected.offset
+            stored.record.offset
+            for stored in identical
+            if stored.partition == partition
+            and stored.record.timestamp_ms == created_ms
+            and stored.record.offset >= affected.offset
         ]
         if len(offsets) > sent_count:
             duplicates.append(f"{_text(content)} at offsets {offsets[0]} and {offsets[sent_count]}")
         elif (
-            affected.then in _ERRORS
+            affected.then in _DISCONNECT_OUTCOMES
             and len(offsets) == sent_count == 1
             and len(identical) == 2
             and identical[0].header.producer_id == NO_PRODUCER_ID
         ):
             # An application, or KafkaJS by itself, has sent a new record, maybe elsewhere.
             other = next(
-                one
-                for one in identical
-                if (one.partition, one.record.offset) != (partition, offsets[0])
+                stored
+                for stored in identical
+                if (stored.partition, stored.record.offset) != (partition, offsets[0])
             )
             later_ms = other.record.timestamp_ms - created_ms
             where = "" if other.partition == partition else f" of {other.partition}"
@@ -413,25 +415,25 @@ def _refusal_facts(
     missing = [record for record in sent if not topic.identical.get(_content(record))]
     if missing:
         names = join_some([_text(_content(record)) for record in missing])
-        if topic.is_whole:
+        if topic.is_complete:
             yield Fact(FactKind.MISSING, f"{affected.topic} is missing {names}: the Produce {why}.")
         return
     first = sent[0]
     retries = [
-        one
-        for one in topic.identical[_content(first)]
-        if one.partition == partition
-        and one.record.timestamp_ms == first.timestamp_ms
-        and one.record.offset >= affected.offset
+        stored
+        for stored in topic.identical[_content(first)]
+        if stored.partition == partition
+        and stored.record.timestamp_ms == first.timestamp_ms
+        and stored.record.offset >= affected.offset
     ]
     overtaking = [
-        _text(_content(one.record))
-        for one in topic.logs[partition]
+        _text(_content(stored.record))
+        for stored in topic.logs[partition]
         if retries
-        and affected.offset <= one.record.offset < retries[0].record.offset
-        and one.header.producer_id == retries[0].header.producer_id
-        and one.record.key == first.key
-        and one.record.timestamp_ms >= first.timestamp_ms
+        and affected.offset <= stored.record.offset < retries[0].record.offset
+        and stored.header.producer_id == retries[0].header.producer_id
+        and stored.record.key == first.key
+        and stored.record.timestamp_ms >= first.timestamp_ms
     ]
     if overtaking:
         yield Fact(
@@ -446,15 +448,15 @@ def _duplicates_at_new_leader(topic: _Topic) -> Iterator[str]:
     and their producer is not idempotent."""
     duplicates: dict[TopicPartition, list[str]] = defaultdict(list)
     for content, identical in topic.identical.items():
-        for one, other in pairwise(identical):
+        for first, second in pairwise(identical):
             if (
-                one.partition == other.partition
-                and one.record.timestamp_ms == other.record.timestamp_ms
-                and one.header.producer_id == other.header.producer_id == NO_PRODUCER_ID
-                and one.header.leader_epoch < other.header.leader_epoch
+                first.partition == second.partition
+                and first.record.timestamp_ms == second.record.timestamp_ms
+                and first.header.producer_id == second.header.producer_id == NO_PRODUCER_ID
+                and first.header.leader_epoch < second.header.leader_epoch
             ):
-                offsets = f"{one.record.offset} and {other.record.offset}"
-                duplicates[one.partition].append(f"{_text(content)} twice, at offsets {offsets}")
+                offsets = f"{first.record.offset} and {second.record.offset}"
+                duplicates[first.partition].append(f"{_text(content)} twice, at offsets {offsets}")
     for partition, texts in duplicates.items():
         yield f"{partition} has {join_some(texts)}: the leader changed between them."
 

@@ -63,7 +63,9 @@ def begin_watch(kafka: Cluster, attempt: Attempt, *, was_empty: bool) -> "Remote
 
 async def _examine_data(harness: Harness, read_s: float) -> list[str]:
     evidence = await _evidence(harness, read_s, lambda _: True)
-    return [evidence.text] if isinstance(evidence, Fact) else [one.text for one in facts(evidence)]
+    return (
+        [evidence.text] if isinstance(evidence, Fact) else [fact.text for fact in facts(evidence)]
+    )
 
 
 class Watch:
@@ -76,7 +78,9 @@ class Watch:
         self._service = harness.local.faults
         self._began_s = time.time()
         self._old_topics: set[str] = set()
-        self._failures_before = {one: len(one.failures) for one in harness.applications}
+        self._failures_before = {
+            application: len(application.failures) for application in harness.applications
+        }
         self._injected: InjectedFault | None = None
         self._target_filter: TargetFilter | None = None
 
@@ -98,7 +102,7 @@ class Watch:
         service = harness.local.faults
         if not was_empty:
             watch._old_topics = await _topic_names(harness)
-        service.access_log = [one for one in service.access_log if isinstance(one, ReadStart)]
+        service.access_log = [entry for entry in service.access_log if isinstance(entry, ReadStart)]
         await service.start_recording()
         if (trial := attempt.trial) is not None:
             fault = replace(trial.fault, after=trial.target.after) if trial.target else trial.fault
@@ -120,7 +124,7 @@ class Watch:
     def why_to_stop(self) -> str:
         """Why the test need not continue, or ""."""
         applications = self._harness.applications
-        is_over = bool(applications) and all(one.is_gone for one in applications)
+        is_over = bool(applications) and all(application.has_exited for application in applications)
         is_over &= self._attempt.needs_applications
         return "because the application had exited and did not come back" if is_over else ""
 
@@ -135,10 +139,11 @@ class Watch:
                     await self._settle(run)
         await self._examine(run, await self._service.stop_recording())
         run.applications = [
-            _application_run(one, self._failures_before.get(one, 0)) for one in harness.applications
+            _application_run(application, self._failures_before.get(application, 0))
+            for application in harness.applications
         ]
         if self._injected is None:
-            run.can_kill = await self._can_lose_a_broker(run)
+            run.can_lose_broker = await self._can_lose_a_broker(run)
             return run
         run.hits = self._injected.hits
         if run.error is not None or run.crashes or not self._attempt.baseline:
@@ -161,8 +166,8 @@ class Watch:
             return True
         names = {
             str(values["group"])
-            for one in requests
-            for values in one.selectors
+            for request in requests
+            for values in request.selectors
             if "group" in values
         }
         for name in names:
@@ -232,15 +237,15 @@ async def _topic_names(harness: Harness) -> set[str]:
     return {topic.name for topic in await status.topics(harness)}
 
 
-def _application_run(application: ApplicationProcess, skipped: int) -> ApplicationRun:
-    found = [
-        errors.of_application(output[-OUTPUT_CHARACTERS_MAX:], f"exit status {exit_status}")
-        for exit_status, output in application.failures[skipped:]
+def _application_run(application: ApplicationProcess, old_count: int) -> ApplicationRun:
+    crashes = [
+        errors.from_application(output[-OUTPUT_CHARACTERS_MAX:], f"exit status {exit_status}")
+        for exit_status, output in application.failures[old_count:]
     ]
     # The log of a process that has crashed says more than that of the next one.
-    logs = [one.output for one in application.failures[skipped:]] or [application.output]
+    logs = [failure.output for failure in application.failures[old_count:]] or [application.output]
     log = logs[-1][-OUTPUT_CHARACTERS_MAX:]
-    return ApplicationRun(application.name, found, application.is_gone, log)
+    return ApplicationRun(application.name, crashes, application.has_exited, log)
 
 
 async def _evidence(
@@ -264,13 +269,13 @@ async def _evidence(
     try:
         async with asyncio.timeout(max(read_s, VERDICT_S - read_s)):
             await service.catch_up()
-        knows_reads = len(service.access_log) < ACCESS_LOG_MAX
+        has_all_reads = len(service.access_log) < ACCESS_LOG_MAX
     except TimeoutError:
-        knows_reads = False
+        has_all_reads = False
     return Evidence(
         logs=logs,
         access_log=tuple(service.access_log),
-        knows_reads=knows_reads,
+        has_all_reads=has_all_reads,
         unread=unread,
         now_ms=time.time_ns() // 1_000_000,
     )

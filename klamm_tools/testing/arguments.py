@@ -37,7 +37,9 @@ def check(function: Callable[..., object], /, *args: object, **kwargs: object) -
     try:
         bound = signature.bind(None, *args, **kwargs).arguments
     except TypeError as error:
-        usage = inspect.Signature([each.replace(annotation=each.empty) for each in parameters])
+        usage = inspect.Signature(
+            [argument.replace(annotation=argument.empty) for argument in parameters]
+        )
         raise TypeError(f"{name}: {error}; the arguments are {usage}") from None
     for parameter in parameters:
         if parameter.kind is parameter.VAR_POSITIONAL:

@@ -169,12 +169,12 @@ class AsyncCluster(ClusterProperties):
         arguments.check(
             Cluster.wait_for_group, name, members=members, lag_max=lag_max, timeout=timeout
         )
-        wanted = groups.GroupCondition.of(members, lag_max)
+        condition = groups.GroupCondition.of(members, lag_max)
 
         async def is_met() -> bool:
-            return wanted.is_met_by(await self.group(name))
+            return condition.is_met_by(await self.group(name))
 
-        await self.until(is_met, f"group {name}: {wanted}", timeout)
+        await self.until(is_met, f"group {name}: {condition}", timeout)
 
     log = _awaiting(nodes.log)
     kill = unentered.must_be_awaited(_awaiting(nodes.kill))

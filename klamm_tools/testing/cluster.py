@@ -422,8 +422,10 @@ class Cluster(ClusterProperties):
             TimeoutError: The condition did not become true in time. The message includes the
                 group's state.
         """
-        wanted = groups.GroupCondition.of(members, lag_max)
-        self.until(lambda: wanted.is_met_by(self.group(name)), f"group {name}: {wanted}", timeout)
+        condition = groups.GroupCondition.of(members, lag_max)
+        self.until(
+            lambda: condition.is_met_by(self.group(name)), f"group {name}: {condition}", timeout
+        )
 
     log = _blocking(nodes.log)
     kill = _blocking(nodes.kill)

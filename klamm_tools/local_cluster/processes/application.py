@@ -75,7 +75,7 @@ class ApplicationProcess:
         self.events: list[tuple[float, str]] = []
         """For the timeline, with the time in seconds since the Unix epoch."""
         self.failures: list[Failure] = []
-        self.is_gone = False
+        self.has_exited = False
         """Whether it exited on its own and will not be restarted."""
         self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115 - `close` closes it.
         self._last_output = ""
@@ -120,7 +120,7 @@ class ApplicationProcess:
                 raise StartError(f"The application {self.name} is closed.")
             if not self.is_running:
                 self._should_run = True
-                self.is_gone = False
+                self.has_exited = False
                 output_start = self._output_bytes()
                 supervising = self._supervise(await self._execute(), output_start)
                 self._supervisor_task = asyncio.create_task(supervising, name="application")
@@ -168,14 +168,14 @@ class ApplicationProcess:
                 await self._end_sessions()
             may_restart = status != 0 and len(self.failures) <= RESTARTS_MAX
             if not self._should_run or not (is_signalled or may_restart):
-                self.is_gone = self._should_run
+                self.has_exited = self._should_run
                 return
             output_start = self._output_bytes()
             try:
                 process = await self._execute()
             except StartError as error:
                 self.failures.append(Failure(1, str(error)))
-                self.is_gone = True
+                self.has_exited = True
                 return
 
     def interrupt(self, number: signal.Signals) -> None:

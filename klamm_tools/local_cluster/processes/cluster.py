@@ -82,7 +82,7 @@ exited."""
 OnReady = Callable[[NodeProcess], None]
 
 
-def _nothing(_: NodeProcess) -> None:
+def _ignore_ready(_: NodeProcess) -> None:
     return None
 
 
@@ -220,7 +220,9 @@ class LocalCluster:
             raise CommandError(f"Unknown node {name}; the nodes are {', '.join(self.nodes)}.")
         return self.nodes[name]
 
-    async def start(self, timeout_s: float = START_TIMEOUT_S, on_ready: OnReady = _nothing) -> None:
+    async def start(
+        self, timeout_s: float = START_TIMEOUT_S, on_ready: OnReady = _ignore_ready
+    ) -> None:
         """Start all nodes that are not running, and wait until they are ready.
 
         Raises:
@@ -473,10 +475,10 @@ def make_directory(directory: Path) -> None:
     try:
         (directory / "logs").mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise _unusable(directory, error) from error
+        raise _unusable_directory_error(directory, error) from error
 
 
-def _unusable(directory: Path, error: OSError) -> StartError:
+def _unusable_directory_error(directory: Path, error: OSError) -> StartError:
     return StartError(
         f"Cannot use the directory {directory}: {error.strerror} ({error.filename}). Choose "
         "another with --dir."
@@ -489,7 +491,7 @@ def _lock_directory(directory: Path) -> int:
     try:
         lock = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
-        raise _unusable(directory, error) from error
+        raise _unusable_directory_error(directory, error) from error
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
@@ -510,9 +512,9 @@ def _load_or_create_layout(
 ) -> ClusterLayout:
     path = directory / LAYOUT_NAME
     if path.exists():
-        layout = _former_layout(path, overrides)
-        _check_same(layout, controllers, brokers, base_port, secure=secure)
-        _check_nothing_runs(layout)
+        layout = _load_layout(path, overrides)
+        _check_options_match(layout, controllers, brokers, base_port, secure=secure)
+        _check_no_orphans(layout)
         former = [node.port for node in layout.nodes] + [node.http_port for node in layout.nodes]
         ports.lock_ports(tuple(former), locks)
         return layout
@@ -529,7 +531,7 @@ def _load_or_create_layout(
     )
 
 
-def _former_layout(path: Path, overrides: Mapping[str, str]) -> ClusterLayout:
+def _load_layout(path: Path, overrides: Mapping[str, str]) -> ClusterLayout:
     try:
         return layout_from_json(path.read_text(), path.parent, overrides)
     except OSError as error:
@@ -538,7 +540,7 @@ def _former_layout(path: Path, overrides: Mapping[str, str]) -> ClusterLayout:
         raise StartError(f"{path} is not the layout of a Klamm cluster.") from error
 
 
-def _check_same(
+def _check_options_match(
     layout: ClusterLayout,
     controllers: int | None,
     brokers: int | None,
@@ -568,7 +570,7 @@ def _check_same(
         )
 
 
-def _check_nothing_runs(layout: ClusterLayout) -> None:
+def _check_no_orphans(layout: ClusterLayout) -> None:
     """Raise an error if nodes are still running after their supervisor was killed."""
     try:
         nodes = cluster_file.read(layout.directory).nodes

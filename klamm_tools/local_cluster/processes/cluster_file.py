@@ -72,10 +72,10 @@ class ClusterFile:
         """
         by_id = {f"controller-{controller.node_id}": controller for controller in self.controllers}
         by_name = {node.name: node for node in self.nodes}
-        found = (by_id | by_name).get(name)
-        if found is None:
+        entry = (by_id | by_name).get(name)
+        if entry is None:
             raise CommandError(f"Unknown node {name}; the nodes are {', '.join(by_name)}.")
-        return found
+        return entry
 
 
 def write(

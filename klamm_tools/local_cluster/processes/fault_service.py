@@ -335,7 +335,7 @@ class FaultService:
         describes the command in the TimeoutError."""
 
         def missing() -> list[str]:
-            return [broker.name for broker in self._running() if number in broker.pending]
+            return [broker.name for broker in self._unpaused_brokers() if number in broker.pending]
 
         try:
             async with asyncio.timeout(APPLY_TIMEOUT_S):
@@ -345,7 +345,7 @@ class FaultService:
         except TimeoutError:
             raise TimeoutError(f"{', '.join(missing())} did not {what}") from None
 
-    def _running(self) -> list[_Broker]:
+    def _unpaused_brokers(self) -> list[_Broker]:
         return [broker for broker in self._brokers if not self._is_paused(broker.name)]
 
     async def advance(self, by_ms: int, *, clients: bool) -> None:
@@ -357,7 +357,7 @@ class FaultService:
             CommandError: No broker runs.
             TimeoutError: A broker does not finish that work in time.
         """
-        if not self._running():
+        if not self._unpaused_brokers():
             raise CommandError("No broker is running, so there is no clock to advance.")
         async with self._advance_lock:
             if clients:  # First, because expiry stores records, which have to age as well.
@@ -375,11 +375,13 @@ class FaultService:
         async with self._advance_lock:
             number = self._send(lambda number, _: messages.Look(number, group))
             await self._wait_for_confirmations(number, "respond")
-            found = [records for broker in self._running() for records in broker.share_records]
-        live = {(records.topic, records.partition) for records in found if not records.is_stored}
+            reported = [
+                records for broker in self._unpaused_brokers() for records in broker.share_records
+            ]
+        live = {(records.topic, records.partition) for records in reported if not records.is_stored}
         return [
             records
-            for records in found
+            for records in reported
             if not records.is_stored or (records.topic, records.partition) not in live
         ]
 

@@ -188,8 +188,8 @@ class ClusterLayout:
 
     def without_controller(self, name: str) -> "ClusterLayout":
         """Remove a controller."""
-        left = tuple(controller for controller in self.controllers if controller.name != name)
-        return replace(self, controllers=left, controllers_changed=True)
+        remaining = tuple(controller for controller in self.controllers if controller.name != name)
+        return replace(self, controllers=remaining, controllers_changed=True)
 
     def to_json(self) -> str:
         """Encode the layout for `layout_from_json`."""
@@ -217,8 +217,8 @@ def layout_from_json(
     """
     try:
         data: dict[str, Any] = json.loads(text)
-        former = data["overrides"]
-        kept = {**former, **(overrides or {})}
+        stored_overrides = data["overrides"]
+        merged = {**stored_overrides, **(overrides or {})}
         return ClusterLayout(
             directory=directory,
             cluster_id=data["cluster_id"],
@@ -226,7 +226,9 @@ def layout_from_json(
                 _node(NodeKind.CONTROLLER, controller) for controller in data["controllers"]
             ),
             brokers=tuple(_node(NodeKind.BROKER, broker) for broker in data["brokers"]),
-            overrides={key: value for key, value in kept.items() if value or key not in former},
+            overrides={
+                key: value for key, value in merged.items() if value or key not in stored_overrides
+            },
             controllers_changed=bool(data["grown"]),
             secure=bool(data["secure"]),
         )

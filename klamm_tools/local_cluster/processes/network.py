@@ -58,15 +58,15 @@ class Cut:
 class _Links(NamedTuple):
     """The links that a cut interrupts."""
 
-    by_relay: set[Pair]
+    relay_links: set[Pair]
     """Pairs of nodes of which at least one is a controller."""
-    at_brokers: set[Pair]
+    broker_links: set[Pair]
     """Pairs of a broker and a caller that it does not respond to."""
 
     @property
     def pairs(self) -> set[frozenset[str]]:
         """All links, whichever side was named first."""
-        return set(map(frozenset, self.by_relay | self.at_brokers))
+        return set(map(frozenset, self.relay_links | self.broker_links))
 
 
 class Network:
@@ -91,7 +91,7 @@ class Network:
     @property
     def cut_links(self) -> frozenset[frozenset[str]]:
         """The pairs of a node and a controller, by name, whose link is interrupted."""
-        return frozenset(map(frozenset, self._interrupted().by_relay))
+        return frozenset(map(frozenset, self._interrupted_links().relay_links))
 
     def is_cut(self, node: str, controller: str) -> bool:
         """Whether the link between a node and a controller is interrupted."""
@@ -168,10 +168,10 @@ class Network:
             cut = Cut(next(self._ids), tuple(dict.fromkeys(side)), tuple(dict.fromkeys(others)))
             self._cuts[cut] = links
             self._on_events(_events(NodeEventKind.CUT_OFF, cut, links))
-            for broker, caller in sorted(links.at_brokers):
+            for broker, caller in sorted(links.broker_links):
                 await self._faults.cut(broker, caller)
-            if links.by_relay:
-                await self._relay.cut(sorted(self._interrupted().by_relay))
+            if links.relay_links:
+                await self._relay.cut(sorted(self._interrupted_links().relay_links))
         return cut
 
     async def reconnect(self, cut: Cut) -> bool:
@@ -181,11 +181,11 @@ class Network:
             if (links := self._cuts.pop(cut, None)) is None:
                 return False
             self._on_events(_events(NodeEventKind.RECONNECTED, cut, links))
-            remaining = self._interrupted()
-            for broker, caller in sorted(links.at_brokers - remaining.at_brokers):
+            remaining = self._interrupted_links()
+            for broker, caller in sorted(links.broker_links - remaining.broker_links):
                 await self._faults.reconnect(broker, caller)
-            if links.by_relay and self._relay is not None:
-                await self._relay.cut(sorted(remaining.by_relay))
+            if links.relay_links and self._relay is not None:
+                await self._relay.cut(sorted(remaining.relay_links))
         return True
 
     def reset_ids(self) -> None:
@@ -193,17 +193,17 @@ class Network:
         if not self._cuts:
             self._ids = count(1)
 
-    def _interrupted(self) -> _Links:
+    def _interrupted_links(self) -> _Links:
         return _Links(
-            {pair for links in self._cuts.values() for pair in links.by_relay},
-            {pair for links in self._cuts.values() for pair in links.at_brokers},
+            {pair for links in self._cuts.values() for pair in links.relay_links},
+            {pair for links in self._cuts.values() for pair in links.broker_links},
         )
 
 
 def _events(kind: NodeEventKind, cut: Cut, links: _Links) -> list[NodeEvent]:
     """An event for each node that is cut off. `kind` is CUT_OFF or RECONNECTED."""
     now_ms = round(1_000 * time.time())
-    pairs = sorted(links.by_relay | links.at_brokers)
+    pairs = sorted(links.relay_links | links.broker_links)
     return [
         NodeEvent(now_ms, node, kind, peers, cut.other_side)
         for node in cut.side
@@ -217,9 +217,9 @@ def _links(side: Sequence[str], others: Sequence[str], controllers: Collection[s
     for node, other in product(side, others):
         if other == CLIENTS:
             if node not in controllers:
-                links.at_brokers.add((node, CLIENTS))
+                links.broker_links.add((node, CLIENTS))
         elif node in controllers or other in controllers:
-            links.by_relay.add((node, other))
+            links.relay_links.add((node, other))
         else:
-            links.at_brokers.update({(node, other), (other, node)})
+            links.broker_links.update({(node, other), (other, node)})
     return links

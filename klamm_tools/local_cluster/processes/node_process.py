@@ -72,7 +72,7 @@ class NodeProcess:
         self._on_change = on_change
         self._variables = variables
         self._process: Process | ForkedProcess | None = None
-        self._watch: asyncio.Task[None] | None = None
+        self._watch_task: asyncio.Task[None] | None = None
         self._paused = False
         self.is_start_blocked = False
         """Whether the last `wait_ready` returned early because the node was blocked, and it has not
@@ -136,7 +136,9 @@ class NodeProcess:
                 raise StartError(f"Cannot start {self.name}: {error.strerror}.") from error
             self._process = process
             self._paused = False
-            self._watch = asyncio.create_task(self._until_end(process), name=f"watch {self.name}")
+            self._watch_task = asyncio.create_task(
+                self._watch_process(process), name=f"watch {self.name}"
+            )
             self._on_change()
 
     async def _execute(
@@ -193,7 +195,7 @@ class NodeProcess:
                         return
                     awaited = [reason.waits_for for reason in reasons]
                     if awaited == [WaitReason.ADMINISTRATOR]:
-                        on_progress(f"{self.name} is running, but {_joined(reasons)}.")
+                        on_progress(f"{self.name} is running, but {_join_reasons(reasons)}.")
                         return
                     if awaited == [WaitReason.REPLICATION]:
                         return  # A test may have paused or cut off the leaders on purpose.
@@ -202,12 +204,14 @@ class NodeProcess:
                     if reasons != reported and reasons and loop.time() >= next_progress_s:
                         next_progress_s = loop.time() + PROGRESS_INTERVAL_S
                         reported = reasons
-                        on_progress(f"{self.name} is running but not ready: {_joined(reasons)}")
+                        on_progress(
+                            f"{self.name} is running but not ready: {_join_reasons(reasons)}"
+                        )
                     if reasons:
                         await asyncio.sleep(pause_s)
                         pause_s = min(pause_s * 1.5, POLL_S_MAX)
         except TimeoutError:
-            why = _joined(reasons)
+            why = _join_reasons(reasons)
             raise StartError(
                 f"{self.name} was not ready after {timeout_s:.0f} s: {why}. Its log ends with:\n"
                 f"{last_log_lines(self.log_file)}"
@@ -267,10 +271,10 @@ class NodeProcess:
                 self._process.send_signal(number)
 
     async def _wait_for_exit(self) -> None:
-        if self._watch is not None:
-            await asyncio.shield(self._watch)
+        if self._watch_task is not None:
+            await asyncio.shield(self._watch_task)
 
-    async def _until_end(self, process: Process | ForkedProcess) -> None:
+    async def _watch_process(self, process: Process | ForkedProcess) -> None:
         await process.wait()
         self._process = None
         self._paused = False
@@ -289,5 +293,5 @@ def last_log_lines(log_file: Path) -> str:
     return f"{tail}\nSee {log_file}."
 
 
-def _joined(reasons: tuple[NotReady, ...]) -> str:
+def _join_reasons(reasons: tuple[NotReady, ...]) -> str:
     return "; ".join(reason.text for reason in reasons)

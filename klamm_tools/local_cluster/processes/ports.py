@@ -37,9 +37,9 @@ class PortLocks:
         for port in ports:
             self._locks.pop(port).close()
 
-    def take(self, port: int) -> bool:
+    def try_lock(self, port: int) -> bool:
         """Lock a port. Returns False if it is in use, or locked already."""
-        if not bindable(port):
+        if not is_bindable(port):
             return False
         lock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         try:
@@ -70,15 +70,15 @@ def choose_ports(base_port: int | None, nodes: int, locks: PortLocks) -> tuple[i
         *range(base, base + nodes),
         *range(base + HTTP_PORT_STEP, base + HTTP_PORT_STEP + nodes),
     )
-    taken = next((port for port in wanted if not locks.take(port)), None)
-    if taken is None:
+    busy_port = next((port for port in wanted if not locks.try_lock(port)), None)
+    if busy_port is None:
         return wanted
     if base_port is None:
         locks.close()
-        locks.busy_default_port = taken
+        locks.busy_default_port = busy_port
         return _lock_free_ports(2 * nodes, locks)
     raise StartError(
-        f"Port {taken} is in use; with --base-port {base} the cluster needs {wanted[0]} to "
+        f"Port {busy_port} is in use; with --base-port {base} the cluster needs {wanted[0]} to "
         f"{wanted[nodes - 1]} and {wanted[nodes]} to {wanted[-1]}. Stop the process or container "
         "using the port, or choose another base port, or 0 to pick free ports."
     )
@@ -91,14 +91,14 @@ def lock_ports(ports: tuple[int, ...], locks: PortLocks) -> None:
         StartError: One is in use.
     """
     for port in ports:
-        if not locks.take(port):
+        if not locks.try_lock(port):
             raise StartError(
                 f"Port {port}, which this cluster used before, is in use by another process. Stop "
                 "that process, or start a new cluster with --dir."
             )
 
 
-def bindable(port: int) -> bool:
+def is_bindable(port: int) -> bool:
     """Whether a server could listen on this port now."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -113,7 +113,7 @@ def bindable(port: int) -> bool:
 
 
 def _lock_free_ports(count: int, locks: PortLocks) -> tuple[int, ...]:
-    free = (port for port in _candidates() if locks.take(port))
+    free = (port for port in _candidates() if locks.try_lock(port))
     chosen = tuple(islice(free, count))
     if len(chosen) < count:
         raise StartError(

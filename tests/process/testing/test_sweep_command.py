@@ -161,7 +161,7 @@ def test_a_run_ends_when_the_application_is_gone() -> None:
         str(result.error)
         == "the command was stopped because the application had exited and did not come back"
     )
-    assert result.applications[0].is_gone
+    assert result.applications[0].has_exited
 
 
 def test_an_interruption_while_the_cluster_starts_is_quiet(tmp_path: Path) -> None:

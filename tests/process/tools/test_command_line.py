@@ -21,7 +21,7 @@ from klamm.common.errors import UnreachableError
 from klamm_tools.admin_client import producer_consumer
 from klamm_tools.local_cluster import lifecycle
 from klamm_tools.local_cluster.processes import state
-from klamm_tools.local_cluster.processes.ports import bindable
+from klamm_tools.local_cluster.processes.ports import is_bindable
 from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
@@ -422,7 +422,7 @@ def test_down_returns_when_the_cluster_can_start_again(
             console.enter_context(urllib.request.urlopen(url, timeout=PROCESSES_S)).readline()
         # In this process, because the end of another one would give the supervisor time.
         assert lifecycle.stop(terminal.directory)
-        assert bindable(port)
+        assert is_bindable(port)
     # The next `klamm up --detach` prints what is appended to this file.
     output = (terminal.directory / "logs" / "supervisor.log").read_text()
     assert output.endswith(f":{port}/\nThe cluster is down.\n")

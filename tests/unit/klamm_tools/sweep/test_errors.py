@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from klamm_tools.sweep.errors import Error, of_application, of_command, of_exception
+from klamm_tools.sweep.errors import Error, from_application, from_command, from_exception
 
 ROOT = Path(__file__).parent
 
@@ -21,19 +21,19 @@ def test_a_check_is_placed_in_the_test_and_not_in_its_helper(check: Callable[[],
     with pytest.raises(AssertionError) as raised:
         check()
     place = f"test_errors.py:{check.__code__.co_firstlineno}: AssertionError"
-    assert of_exception(raised.value, ROOT).text.startswith(place)
+    assert from_exception(raised.value, ROOT).text.startswith(place)
 
 
 def test_an_error_of_a_kafka_client_is_placed_at_its_caller() -> None:
     with pytest.raises(ValueError, match="non-empty list") as raised:
         AdminClient({"log_level": 0}).create_topics([])
-    assert of_exception(raised.value, ROOT).text.startswith("test_errors.py:")
+    assert from_exception(raised.value, ROOT).text.startswith("test_errors.py:")
 
 
 def test_an_error_is_recognized_in_its_causes() -> None:
     wrapped = RuntimeError("not sent")
     wrapped.__cause__ = ExceptionGroup("tasks", [OSError("Topic authorization failed")])
-    error = of_exception(wrapped, ROOT)
+    error = from_exception(wrapped, ROOT)
     assert error.comes_from("TOPIC_AUTHORIZATION_FAILED")
     assert not error.comes_from("NOT_ENOUGH_REPLICAS")
 
@@ -52,10 +52,10 @@ def test_an_error_is_recognized_in_its_causes() -> None:
     ],
 )
 def test_how_clients_name_errors(text: str, then: str) -> None:
-    assert of_exception(RuntimeError(text), ROOT).comes_from(then)
+    assert from_exception(RuntimeError(text), ROOT).comes_from(then)
     for check in (AssertionError(text), TimeoutError(text), pytest.fail.Exception(text)):
-        assert not of_exception(check, ROOT).comes_from(then), "the test's author has worded it"
-    assert not of_command(f"AssertionError: {text}", "exit status 1").comes_from(then)
+        assert not from_exception(check, ROOT).comes_from(then), "the test's author has worded it"
+    assert not from_command(f"AssertionError: {text}", "exit status 1").comes_from(then)
 
 
 @pytest.mark.parametrize("text", ["invoice generation ran twice", "the balance of alice"])
@@ -124,7 +124,7 @@ GO = "--- FAIL: TestOrder (0.10s)\n    shop_test.go:17: got 0 records\nFAIL\n"
     ],
 )
 def test_the_error_of_a_command(output: str, beginning: str, is_injected: bool) -> None:
-    error = of_command(output, "exit status 1")
+    error = from_command(output, "exit status 1")
     assert str(error).startswith(beginning)
     assert error.comes_from("TOPIC_AUTHORIZATION_FAILED") == is_injected
 
@@ -139,5 +139,5 @@ def test_the_error_of_a_command(output: str, beginning: str, is_injected: bool) 
     ],
 )
 def test_an_application_has_ended_with_its_last_error(output: str, is_injected: bool) -> None:
-    error = of_application(output, "exit status 1")
+    error = from_application(output, "exit status 1")
     assert error.comes_from("TOPIC_AUTHORIZATION_FAILED") == is_injected

@@ -50,8 +50,8 @@ def source(error: Error | None, out: str = "ab", **more: Any) -> Run:
     return replace(Run(error, hits=1, requests=WRITES, topics={"out": topic(out)}), **more)
 
 
-def app(*errors: Error, is_gone: bool = False) -> list[ApplicationRun]:
-    return [ApplicationRun("shop", errors, is_gone)]
+def app(*errors: Error, has_exited: bool = False) -> list[ApplicationRun]:
+    return [ApplicationRun("shop", errors, has_exited)]
 
 
 def trial(then: str, api: str | None = "Produce") -> Trial:
@@ -97,7 +97,7 @@ OF_COPIERS = {
         Harm.STUCK,
     ),
     "crashed with another error": (TOMBSTONE, copier(None, applications=app(OTHER)), Harm.CRASHED),
-    "ended with status 0": (DENIED, copier(None, applications=app(is_gone=True)), Harm.STUCK),
+    "ended with status 0": (DENIED, copier(None, applications=app(has_exited=True)), Harm.STUCK),
     "dies of a tombstone": (TOMBSTONE, copier(OTHER, "", 3, "-ab"), Harm.STUCK),
     "has a result for a tombstone": (TOMBSTONE, copier(CHECK, "xab", fed="-ab"), Harm.FAILED),
     "stuck before its first Fetch": (LOG, copier(CHECK, "", 2, requests=READS[:1]), Harm.STUCK),
@@ -115,7 +115,7 @@ OF_COPIERS = {
     "crashes once at it": (UNDECODABLE, copier(None, applications=app(OTHER)), Harm.NOTICED),
     "dies of it": (
         UNDECODABLE,
-        copier(CHECK, "", 3, applications=app(OTHER, is_gone=True)),
+        copier(CHECK, "", 3, applications=app(OTHER, has_exited=True)),
         Harm.STUCK,
     ),
 }
@@ -179,7 +179,7 @@ def test_every_failed_run_counts_on_request() -> None:
 
 
 def test_what_is_so_without_faults_is_not_blamed_on_them() -> None:
-    job = copier(None, applications=app(is_gone=True), facts=RESENT)
+    job = copier(None, applications=app(has_exited=True), facts=RESENT)
     assert judge(KILLED, job, [job, job], Strictness()) is None
     assert not Attempt(KILLED, 1.0, baseline=[job, job]).needs_applications
 

@@ -113,7 +113,7 @@ def test_a_later_request_need_not_come() -> None:
 
 @pytest.mark.parametrize("applications", [[], [ApplicationRun("shop")]])
 def test_no_broker_is_killed_under_an_application(applications: list[ApplicationRun]) -> None:
-    passing = Run(requests=ORDERS, hits=1, can_kill=True, applications=applications)
+    passing = Run(requests=ORDERS, hits=1, can_lose_broker=True, applications=applications)
     report = searched(lambda _: passing, is_all=True)
     assert any("a broker is killed" in what for what in report.passed) == (not applications)
 

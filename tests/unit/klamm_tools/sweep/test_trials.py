@@ -11,7 +11,7 @@ from klamm_tools.sweep.trials import (
     Target,
     TargetFilter,
     Trial,
-    is_chosen,
+    is_selected,
     plan_trials,
 )
 
@@ -55,7 +55,7 @@ def test_each_kind_of_fault_is_tried_once_before_any_is_tried_twice() -> None:
 @pytest.mark.parametrize("batches", [1, 2, 5])
 def test_the_default_list_does_not_depend_on_the_number_of_requests(batches: int) -> None:
     trials = trials_of([*INPUT, *batches * [BILL, COMMIT]], Scope(True, has_applications=True))
-    assert [trial.what for trial in trials if is_chosen(trial, (), is_all=False)] == [
+    assert [trial.what for trial in trials if is_selected(trial, (), is_all=False)] == [
         "the 1st Produce for bills gets TOPIC_AUTHORIZATION_FAILED",
         "a tombstone arrives before the 1st Produce for orders",
         "the consumer is expelled before the 1st OffsetCommit for billing and orders",
@@ -73,7 +73,7 @@ def test_the_default_list_does_not_depend_on_the_number_of_requests(batches: int
 @pytest.mark.parametrize(("is_all", "count"), [(False, 2), (True, 4)])
 def test_faults_are_chosen_by_name(is_all: bool, count: int) -> None:
     trials = trials_of([ORDER, ORDER])
-    assert sum(is_chosen(one, ["NOT_ENOUGH_REPLICAS"], is_all=is_all) for one in trials) == count
+    assert sum(is_selected(one, ["NOT_ENOUGH_REPLICAS"], is_all=is_all) for one in trials) == count
 
 
 def test_an_application_without_a_group_is_killed() -> None:

@@ -234,7 +234,7 @@ def test_nobody_has_read_what_a_group_has_committed(
         Evidence(
             logs={ORDERS: [stored(0, "a", "b", "c")], OFFSETS: [committed(*offsets)]},
             access_log=[ReadStart("shop", "orders", 0, start)],
-            knows_reads=knows_reads,
+            has_all_reads=knows_reads,
         )
     )
     end = f"of orders-0, but group bills committed offset {offsets[-1]}."

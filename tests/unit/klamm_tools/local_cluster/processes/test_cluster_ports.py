@@ -12,8 +12,8 @@ from klamm_tools.local_cluster.processes.ports import (
     FREE_PORTS,
     HTTP_PORT_STEP,
     PortLocks,
-    bindable,
     choose_ports,
+    is_bindable,
     lock_ports,
 )
 
@@ -44,7 +44,7 @@ def free_base() -> int:
         base
         for base in random.sample(UNUSED_PORTS, len(UNUSED_PORTS))
         if all(
-            bindable(base + number) and bindable(base + number + HTTP_PORT_STEP)
+            is_bindable(base + number) and is_bindable(base + number + HTTP_PORT_STEP)
             for number in wanted
         )
     )
@@ -88,6 +88,6 @@ def test_default_ports_that_are_in_use_are_replaced_and_named(
 
 def test_ports_are_unlocked_when_their_process_ends(locks: PortLocks, other: PortLocks) -> None:
     ports = choose_ports(0, 1, locks)
-    assert not other.take(ports[0])
+    assert not other.try_lock(ports[0])
     locks.close()
-    assert other.take(ports[0])
+    assert other.try_lock(ports[0])

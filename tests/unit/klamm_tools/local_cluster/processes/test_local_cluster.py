@@ -182,7 +182,7 @@ async def test_controllers_can_be_added_and_removed(directory: Path, fake: NodeC
         port = cluster.node("controller-1").layout.port
         await cluster.remove_controller("controller-1")
         locks = PortLocks()
-        assert locks.take(port), "the port of a removed controller is free"
+        assert locks.try_lock(port), "the port of a removed controller is free"
         locks.close()
         assert set(pids(directory)) == {"controller-4", "broker-1", "broker-2"}
         assert not is_alive(before["controller-1"])
