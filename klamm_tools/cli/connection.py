@@ -146,12 +146,12 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
     parameter, after the command's own options and before --output. A field keeps its default if the
     command has a parameter of the same name.
     """
-    own = dict(inspect.signature(command).parameters)
-    connection = own.pop("connection").annotation
+    command_parameters = dict(inspect.signature(command).parameters)
+    connection = command_parameters.pop("connection").annotation
     fields = {
         name: field
         for name, field in inspect.signature(connection).parameters.items()
-        if name not in own
+        if name not in command_parameters
     }
 
     @wraps(command)
@@ -160,7 +160,10 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
         command(connection=connection(**options), **values)
 
     parameters = sorted(
-        (field.replace(kind=field.KEYWORD_ONLY) for field in (*own.values(), *fields.values())),
+        (
+            field.replace(kind=field.KEYWORD_ONLY)
+            for field in (*command_parameters.values(), *fields.values())
+        ),
         key=lambda parameter: parameter.name == "format_",
     )
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]

@@ -180,8 +180,8 @@ def _entry_text(entry: Entry, previous: Entry | None, wording: Wording, *, inter
     # With --follow, the start of an outage may only become known after later events were printed.
     if previous is not None and previous.at_ms <= entry.at_ms:
         elapsed = f"+{_format_gap(entry.at_ms - previous.at_ms)}"
-    at = output.time_text(entry.at_ms, datetime.now().astimezone())
-    line = f"{at}  {elapsed:>10}  {wording.sentence(entry).text}"
+    timestamp = output.time_text(entry.at_ms, datetime.now().astimezone())
+    line = f"{timestamp}  {elapsed:>10}  {wording.sentence(entry).text}"
     if isinstance(entry, Decision) and entry.request:
         line += f" ({wording.request(entry)})"
     return f"\n{INDENT}".join((line, *wording.changes(entry, internal=internal)))

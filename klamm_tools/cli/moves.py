@@ -330,10 +330,10 @@ class _Plan:
         return True
 
 
-def _too_few_brokers(partition: Partition, needed: int, found: int) -> CommandError:
+def _too_few_brokers(partition: Partition, needed: int, available: int) -> CommandError:
     return CommandError(
-        f"{partition.name} needs {needed} replicas, but only {found} brokers are available: allow "
-        "more brokers, or lower --replication-factor."
+        f"{partition.name} needs {needed} replicas, but only {available} brokers are available: "
+        "allow more brokers, or lower --replication-factor."
     )
 
 

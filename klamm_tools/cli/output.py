@@ -72,8 +72,10 @@ def tolerating_closed(
 
 def time_text(at_ms: int, now: datetime) -> str:
     """The time, with the date if it was not today."""
-    at = datetime.fromtimestamp(at_ms / 1_000).astimezone()
-    return at.strftime("%H:%M:%S.%f" if at.date() == now.date() else "%Y-%m-%d %H:%M:%S.%f")[:-3]
+    local_time = datetime.fromtimestamp(at_ms / 1_000).astimezone()
+    return local_time.strftime(
+        "%H:%M:%S.%f" if local_time.date() == now.date() else "%Y-%m-%d %H:%M:%S.%f"
+    )[:-3]
 
 
 def duration(ms: int) -> str:
@@ -97,18 +99,18 @@ def message_json(message: "Message") -> dict[str, Any]:
     UUIDs have Kafka's format. Password hashes are hidden. Fields that are not set are omitted,
     except for scalars without presence.
     """
-    shown: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         if field.has_presence and not message.HasField(field.name):
             continue
         value = getattr(message, field.name)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
-            shown[field.name] = {key: _value_json(inner, field) for key, inner in value.items()}
+            fields[field.name] = {key: _value_json(inner, field) for key, inner in value.items()}
         elif isinstance(value, MutableSequence):  # `is_repeated` needs protobuf 6.
-            shown[field.name] = [_value_json(inner, field) for inner in value]
+            fields[field.name] = [_value_json(inner, field) for inner in value]
         else:
-            shown[field.name] = _value_json(value, field)
-    return shown
+            fields[field.name] = _value_json(value, field)
+    return fields
 
 
 def _value_json(value: Any, field: Any) -> Any:

@@ -205,12 +205,12 @@ def _read_segment(
     offset = segment.base_offset
     while True:
         scan = Scan(segment, position, offset, NO_EPOCH, epochs_checksummed=False)
-        for at, header in scan:
+        for batch_position, header in scan:
             if scan.is_lost:
                 reason = "all replicas had lost them"
                 yield SkippedRange(Offset(header.base_offset), header.next_offset, reason)
             else:
-                yield _Batch(header, segment.read_some(at, header.size_bytes))
+                yield _Batch(header, segment.read_some(batch_position, header.size_bytes))
         if scan.damage is None:
             return
         position = scan.position

@@ -572,12 +572,12 @@ async def _sizes(client: "KafkaClient", rows: Sequence[Row]) -> "dict[Replica, S
         for row in rows
         for broker in set(row["adding_replicas"]) - set(row["isr"])
     }
-    found = await log_dirs(client, set(sources).union(*sources.values()))
+    replica_infos = await log_dirs(client, set(sources).union(*sources.values()))
     sizes: dict[Replica, Sizes | None] = dict.fromkeys(sources)
     for replica, in_sync in sources.items():
-        totals = [found[source].size_bytes for source in in_sync if source in found]
-        if totals and replica in found:
-            sizes[replica] = Sizes(max(totals), found[replica].size_bytes)
+        totals = [replica_infos[source].size_bytes for source in in_sync if source in replica_infos]
+        if totals and replica in replica_infos:
+            sizes[replica] = Sizes(max(totals), replica_infos[replica].size_bytes)
     return sizes
 
 

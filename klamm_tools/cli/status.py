@@ -83,7 +83,7 @@ def status(
             # The given controllers may be cut off from the leader that the survey has found.
             confirmed = [view.address for view in quorum.survey.views if view.is_confirmed]
             connection = replace(connection, controller=",".join(confirmed))
-        work = partial(_with_leader, quorum=quorum, timeout_ms=connection.timeout_ms)
+        work = partial(_describe_cluster, quorum=quorum, timeout_ms=connection.timeout_ms)
         try:
             cluster = connection.call_controllers(work)
         except KlammError:
@@ -122,7 +122,7 @@ def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> 
         )
 
 
-async def _with_leader(
+async def _describe_cluster(
     controllers: ControllerApi, quorum: QuorumStatus, timeout_ms: int
 ) -> dict[str, Any]:
     from klamm.v1 import metadata_pb2 as pb
@@ -175,7 +175,7 @@ async def _last_known_brokers(controllers: ControllerApi) -> dict[int, dict[str,
 def _without_description(
     quorum: QuorumStatus, brokers: dict[int, dict[str, Any]], directory: Path | None
 ) -> dict[str, Any]:
-    """Build the same fields as `_with_leader`, if no leader has described the cluster."""
+    """Build the same fields as `_describe_cluster`, if no leader has described the cluster."""
     for node in () if directory is None else cluster_file.read(directory).brokers:
         brokers.setdefault(node.node_id, {"id": node.node_id, "rack": node.rack, "listeners": {}})
     unknown = dict.fromkeys(
@@ -265,9 +265,9 @@ def _write_verdict(verdict: dict[str, dict[str, Any]]) -> None:
 
 
 def _write_nodes(cluster: dict[str, Any]) -> None:
-    local = "dir" in cluster
+    is_local = "dir" in cluster
     rows = [
-        _status_row(controller, "controller", controller["grpc"] or None, None, local)
+        _status_row(controller, "controller", controller["grpc"] or None, None, is_local)
         for controller in cluster["controllers"]
     ]
     brokers = cluster["brokers"] or []
@@ -275,9 +275,9 @@ def _write_nodes(cluster: dict[str, Any]) -> None:
         address = ",".join(broker["listeners"].values()) or broker.get("address", "-")
         is_known = broker["leaders"] is not None
         leads = f"{broker['leaders']} of {broker['replicas']}" if is_known else None
-        rows.append(_status_row(broker, "broker", address, leads, local))
+        rows.append(_status_row(broker, "broker", address, leads, is_local))
     columns = ["NODE", "STATE", "ADDRESS", "LEADS"]
-    output.write_table(["NODE", "ID", *columns[1:], "PID"] if local else columns, rows)
+    output.write_table(["NODE", "ID", *columns[1:], "PID"] if is_local else columns, rows)
     for note in cluster["notes"]:
         typer.echo(note)
     if any(map(_is_behind, (*cluster["controllers"], *brokers))):
@@ -293,7 +293,7 @@ def _is_behind(node: dict[str, Any]) -> bool:
 
 
 def _status_row(
-    node: dict[str, Any], kind: str, address: str | None, leads: str | None, local: bool
+    node: dict[str, Any], kind: str, address: str | None, leads: str | None, is_local: bool
 ) -> tuple[object, ...]:
     label = node["state"]
     if kind == "broker" and node.get("process", Process.RUNNING) is not Process.RUNNING:
@@ -304,7 +304,7 @@ def _status_row(
         label += ", metadata stuck"
     elif _is_behind(node):
         label += f", metadata {node['records_behind']} records behind"
-    if not local:
+    if not is_local:
         return f"{kind}-{node['id']}", label, address, leads
     name = node.get("name", f"{kind} {node['id']}")
     return name, node["id"], label, address, leads, node.get("pid")

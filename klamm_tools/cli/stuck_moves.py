@@ -58,8 +58,8 @@ def obstacles_of(
     partitions: Iterable[Partition], available: Collection[int]
 ) -> dict[str, Obstacle]:
     """Return `obstacle_of` for each of these partitions that has one, by partition name."""
-    found = {partition.name: obstacle_of(partition, available) for partition in partitions}
-    return {name: obstacle for name, obstacle in found.items() if obstacle is not None}
+    obstacles = {partition.name: obstacle_of(partition, available) for partition in partitions}
+    return {name: obstacle for name, obstacle in obstacles.items() if obstacle is not None}
 
 
 def messages(obstacles: Mapping[str, Obstacle]) -> list[str]:

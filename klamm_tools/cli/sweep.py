@@ -123,9 +123,9 @@ def sweep(
     Exit status: 0 if there are no findings, 1 if there are, 2 if the sweep did not finish.
     """
     applications = application or []
-    _check([command, *map(_words, applications)], only or [])
+    _check_arguments([command, *map(_words, applications)], only or [])
     single_fault = None if fault is None else _parse_fault(fault)
-    options = [word for one in applications for word in ("--application", one)]
+    options = [word for command_line in applications for word in ("--application", command_line)]
     options += ["--topics", topics] if topics else []
     options += ["--brokers", str(brokers)] if brokers != BROKERS else []
     options += ["--base-port", str(base_port)] if base_port else []
@@ -188,7 +188,7 @@ def _words(application: str) -> list[str]:
         raise typer.BadParameter(f"--application {application}: {error}") from error
 
 
-def _check(commands: list[list[str]], only: list[str]) -> None:
+def _check_arguments(commands: list[list[str]], only: list[str]) -> None:
     for program, *_ in commands:
         if shutil.which(program) is None:
             raise typer.BadParameter(f"command not found: {program}")

@@ -181,13 +181,13 @@ def find_directory(directory: Path | None) -> Path:
         raise typer.BadParameter(
             f"{len(running)} clusters are running. Select one with --dir: {names}"
         )
-    found = state.last_directory()
-    if found is None:
+    last_directory = state.last_directory()
+    if last_directory is None:
         raise UnreachableError(
             "No local cluster was found. Start one with `klamm up`, or select one with --dir. For "
             "containers, use Docker's own commands, such as `docker kill` and `docker logs`."
         )
-    return found.absolute()
+    return last_directory.absolute()
 
 
 def in_directory(directory: Path) -> Target:
@@ -332,8 +332,8 @@ def brokers(
     if target.is_in_container:
         from klamm_tools.cli import container
 
-        if (own := container.own_broker(target.security, timeout_s)) is not None:
-            return own
+        if (container_broker := container.own_broker(target.security, timeout_s)) is not None:
+            return container_broker
 
     from klamm.v1 import metadata_pb2 as pb
 
@@ -354,14 +354,14 @@ def brokers(
         )
 
     local = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
-    found = call_controllers(network, target, partial(work, local), timeout_s)
+    result = call_controllers(network, target, partial(work, local), timeout_s)
     if may_be_empty:
-        return found
-    if not found.servers:  # A controller that has just started knows none until it has a leader.
-        found = call_controllers(network, target, partial(work, pb.Consistency()), timeout_s)
-    if not found.servers:
+        return result
+    if not result.servers:  # A controller that has just started knows none until it has a leader.
+        result = call_controllers(network, target, partial(work, pb.Consistency()), timeout_s)
+    if not result.servers:
         raise UnreachableError("The cluster has no brokers yet.")
-    return found
+    return result
 
 
 def _active_first(network: Network, target: Target) -> str:

@@ -255,9 +255,9 @@ class Tour:
         """Kill or freeze the broker with the most leaders, and measure the time until all
         partitions accept records."""
         topic = await self._topic(controllers)
-        leading = Counter(partition.leader_id for partition in topic.partitions)
-        leader = max(topic.partitions[0].replicas, key=lambda broker_id: leading[broker_id])
-        count = leading[leader]
+        leader_counts = Counter(partition.leader_id for partition in topic.partitions)
+        leader = max(topic.partitions[0].replicas, key=lambda broker_id: leader_counts[broker_id])
+        count = leader_counts[leader]
         victim = f"broker-{leader}"
         killed_ms = self._clock.monotonic_ms()
         await (nodes.pause if freeze else nodes.kill)(harness, victim)
@@ -303,7 +303,10 @@ class Tour:
 
     async def _until_writable(self, check: Check) -> None:
         """Wait until every partition has acknowledged a record that is sent from now on."""
-        baselines = [(each.history.acknowledged, each.history.sent) for each in check.partitions]
+        baselines = [
+            (partition.history.acknowledged, partition.history.sent)
+            for partition in check.partitions
+        ]
         await self._until(
             lambda: all(
                 any(span.stop > number for span in acknowledged.ranges)

@@ -257,8 +257,8 @@ def replication_text(replicas: list[dict[str, Any]], *, human_readable: bool) ->
     # The times come from the leader's clock, and the leader's own is the most recent.
     now_ms = max((replica["last_fetch_timestamp"] for replica in replicas), default=0)
     show = partial(_time_and_age, now_ms) if human_readable else str
-    named = any("name" in replica for replica in replicas)
-    columns = (*REPLICATION_COLUMNS, "Name") if named else REPLICATION_COLUMNS
+    has_names = any("name" in replica for replica in replicas)
+    columns = (*REPLICATION_COLUMNS, "Name") if has_names else REPLICATION_COLUMNS
     rows = [columns] + [
         (
             str(replica["node_id"]),
@@ -268,7 +268,7 @@ def replication_text(replicas: list[dict[str, Any]], *, human_readable: bool) ->
             show(replica["last_fetch_timestamp"]),
             show(replica["last_caught_up_timestamp"]),
             replica["status"] + (" (recovering, not voting)" if replica["recovering"] else ""),
-            *([replica["name"] or "-"] if named else []),
+            *([replica["name"] or "-"] if has_names else []),
         )
         for replica in replicas
     ]
@@ -281,7 +281,7 @@ def replication_text(replicas: list[dict[str, Any]], *, human_readable: bool) ->
 
 def _voters_json(response: "quorum.DescribeQuorumResponse") -> list[dict[str, Any]]:
     voters = {voter.voter_id: voter for voter in response.voters}
-    shown: list[dict[str, Any]] = []
+    rows: list[dict[str, Any]] = []
     for voter in response.current_voters:
         row: dict[str, Any] = {
             "id": voter.node_id,
@@ -292,8 +292,8 @@ def _voters_json(response: "quorum.DescribeQuorumResponse") -> list[dict[str, An
             endpoint = voters[voter.node_id].endpoint
             name = endpoint.name or "CONTROLLER"
             row["endpoints"] = [f"{name}://{format_address(endpoint.host, endpoint.port)}"]
-        shown.append(row)
-    return shown
+        rows.append(row)
+    return rows
 
 
 def _kafka_spelling(node: dict[str, Any]) -> dict[str, Any]:
@@ -318,5 +318,5 @@ def _max_follower_lag(response: "quorum.DescribeQuorumResponse") -> tuple[int, i
 def _time_and_age(now_ms: int, timestamp_ms: int) -> str:
     if timestamp_ms < 0:
         return "unknown"
-    at = datetime.fromtimestamp(timestamp_ms / 1_000, UTC).astimezone()
-    return f"{max(0, now_ms - timestamp_ms)} ms ago ({at:%H:%M:%S})"
+    local_time = datetime.fromtimestamp(timestamp_ms / 1_000, UTC).astimezone()
+    return f"{max(0, now_ms - timestamp_ms)} ms ago ({local_time:%H:%M:%S})"

@@ -199,10 +199,10 @@ def endpoint_of(address: str) -> Any:
     from klamm.v1 import records_pb2 as records
 
     try:
-        (found,) = parse_addresses((address,))
+        (parsed,) = parse_addresses((address,))
     except ValueError as error:
         raise typer.BadParameter(f"--endpoint {error}") from error
-    host, _, port = found.rpartition(":")
+    host, _, port = parsed.rpartition(":")
     return records.Endpoint(name="CONTROLLER", host=host.strip("[]"), port=int(port))
 
 
