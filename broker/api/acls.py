@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import TypeVar
 
 from broker import records_thread
-from broker.api.changes import change, request_id
+from broker.api.changes import forward_change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
@@ -51,7 +51,7 @@ from klamm.v1 import records_pb2
 ALTER_TIMEOUT_MS = 30_000
 """These requests have no timeout; this is Kafka's default `request.timeout.ms`."""
 
-Number = TypeVar("Number", bound=IntEnum)
+EnumType = TypeVar("EnumType", bound=IntEnum)
 
 
 async def describe(
@@ -59,20 +59,22 @@ async def describe(
 ) -> DescribeAclsResponse:
     """Return the ACLs that match the filter, grouped by resource."""
     _check_enabled(services, "No Authorizer is configured on the broker")
-    which = AclFilter(
-        _number(AclResourceType, request.resource_type_filter),
+    acl_filter = AclFilter(
+        _parse_enum(AclResourceType, request.resource_type_filter),
         request.resource_name_filter,
-        _number(PatternType, request.pattern_type_filter),
+        _parse_enum(PatternType, request.pattern_type_filter),
         request.principal_filter,
         request.host_filter,
-        _number(AclOperation, request.operation),
-        _number(Permission, request.permission_type),
+        _parse_enum(AclOperation, request.operation),
+        _parse_enum(Permission, request.permission_type),
     )
-    return await records_thread.run(_described, services.image.acls, which)
+    return await records_thread.run(_describe_response, services.image.acls, acl_filter)
 
 
-def _described(acls: Iterable[AccessControlEntry], which: AclFilter) -> DescribeAclsResponse:
-    found = sorted(acl for acl in acls if matches_filter(acl, which))
+def _describe_response(
+    acls: Iterable[AccessControlEntry], acl_filter: AclFilter
+) -> DescribeAclsResponse:
+    matching = sorted(acl for acl in acls if matches_filter(acl, acl_filter))
     return DescribeAclsResponse(
         resources=[
             DescribeAclsResource(
@@ -86,10 +88,10 @@ def _described(acls: Iterable[AccessControlEntry], which: AclFilter) -> Describe
                         operation=entry.operation,
                         permission_type=entry.permission,
                     )
-                    for entry in of_resource
+                    for entry in resource_acls
                 ],
             )
-            for (kind, name, pattern), of_resource in groupby(found, key=lambda acl: acl[:3])
+            for (kind, name, pattern), resource_acls in groupby(matching, key=lambda acl: acl[:3])
         ]
     )
 
@@ -99,19 +101,19 @@ async def create(
 ) -> CreateAclsResponse:
     """Create ACLs. Each one has its own result."""
     _check_enabled(services)
-    candidates = [_added(creation) for creation in request.creations]
-    good = [
+    candidates = [_to_record(creation) for creation in request.creations]
+    valid = [
         candidate
         for candidate in candidates
         if isinstance(candidate, records_pb2.AccessControlEntryRecord)
     ]
-    response = await _alter(services, context, pb.AlterAclsRequest(added=good))
+    response = await _alter(services, context, pb.AlterAclsRequest(added=valid))
     results = iter(response.added)
     return CreateAclsResponse(
         results=[
             AclCreationResult(error_code=candidate.code, error_message=candidate.message)
             if isinstance(candidate, ApiError)
-            else _created(next(results))
+            else _creation_result(next(results))
             for candidate in candidates
         ]
     )
@@ -122,11 +124,15 @@ async def delete(
 ) -> DeleteAclsResponse:
     """Delete all ACLs that match one of the filters, and return them."""
     _check_enabled(services)
-    wire = pb.AlterAclsRequest(deleted=[_filter(acl_filter) for acl_filter in request.filters])
-    return await records_thread.run(_deleted, await _alter(services, context, wire))
+    controller_request = pb.AlterAclsRequest(
+        deleted=[_filter(acl_filter) for acl_filter in request.filters]
+    )
+    return await records_thread.run(
+        _delete_response, await _alter(services, context, controller_request)
+    )
 
 
-def _deleted(response: pb.AlterAclsResponse) -> DeleteAclsResponse:
+def _delete_response(response: pb.AlterAclsResponse) -> DeleteAclsResponse:
     return DeleteAclsResponse(
         filter_results=[
             DeleteAclsFilterResult(
@@ -149,16 +155,16 @@ def _deleted(response: pb.AlterAclsResponse) -> DeleteAclsResponse:
 
 
 async def _alter(
-    services: BrokerServices, context: RequestContext, wire: pb.AlterAclsRequest
+    services: BrokerServices, context: RequestContext, controller_request: pb.AlterAclsRequest
 ) -> pb.AlterAclsResponse:
-    wire.principal = context.principal
-    wire.request_id = request_id(context)
+    controller_request.principal = context.principal
+    controller_request.request_id = request_id(context)
 
-    async def call(timeout_ms: int) -> pb.AlterAclsResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.alter_acls(wire, timeout_ms=timeout_ms)
+    async def send(timeout_ms: int) -> pb.AlterAclsResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.alter_acls(controller_request, timeout_ms=timeout_ms)
 
-    return await change(services, ALTER_TIMEOUT_MS, call)
+    return await forward_change(services, ALTER_TIMEOUT_MS, send)
 
 
 def _check_enabled(services: BrokerServices, why: str = "No Authorizer is configured.") -> None:
@@ -166,7 +172,7 @@ def _check_enabled(services: BrokerServices, why: str = "No Authorizer is config
         raise ApiError(ErrorCode.SECURITY_DISABLED, why)
 
 
-def _added(creation: AclCreation) -> records_pb2.AccessControlEntryRecord | ApiError:
+def _to_record(creation: AclCreation) -> records_pb2.AccessControlEntryRecord | ApiError:
     numbers: Sequence[tuple[type[IntEnum], int]] = (
         (AclResourceType, creation.resource_type),
         (PatternType, creation.resource_pattern_type),
@@ -175,7 +181,7 @@ def _added(creation: AclCreation) -> records_pb2.AccessControlEntryRecord | ApiE
     )
     for kind, number in numbers:
         try:
-            _number(kind, number)
+            _parse_enum(kind, number)
         except ApiError as error:
             return error
     return records_pb2.AccessControlEntryRecord(
@@ -189,7 +195,7 @@ def _added(creation: AclCreation) -> records_pb2.AccessControlEntryRecord | ApiE
     )
 
 
-def _created(result: pb.AddedAcl) -> AclCreationResult:
+def _creation_result(result: pb.AddedAcl) -> AclCreationResult:
     return AclCreationResult(
         error_code=result.error_code, error_message=result.error_message or None
     )
@@ -197,17 +203,17 @@ def _created(result: pb.AddedAcl) -> AclCreationResult:
 
 def _filter(acl_filter: DeleteAclsFilter) -> pb.AclFilter:
     return pb.AclFilter(
-        resource_type=_number(AclResourceType, acl_filter.resource_type_filter),
+        resource_type=_parse_enum(AclResourceType, acl_filter.resource_type_filter),
         resource_name=acl_filter.resource_name_filter,
-        pattern_type=_number(PatternType, acl_filter.pattern_type_filter),
+        pattern_type=_parse_enum(PatternType, acl_filter.pattern_type_filter),
         principal=acl_filter.principal_filter,
         host=acl_filter.host_filter,
-        operation=_number(AclOperation, acl_filter.operation),
-        permission=_number(Permission, acl_filter.permission_type),
+        operation=_parse_enum(AclOperation, acl_filter.operation),
+        permission=_parse_enum(Permission, acl_filter.permission_type),
     )
 
 
-def _number(kind: type[Number], number: int) -> Number:
+def _parse_enum(kind: type[EnumType], number: int) -> EnumType:
     """Return the member of the enum `kind` with this number.
 
     Raises:

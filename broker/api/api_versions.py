@@ -52,7 +52,7 @@ def handle(
 ) -> ApiVersionsResponse:
     """Return the supported APIs, or an error if the client expects a different broker or sends an
     invalid software name."""
-    if context.api_version >= SOFTWARE_VERSION and not _is_named(request):
+    if context.api_version >= SOFTWARE_VERSION and not _has_valid_software_name(request):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
     software = f"{request.client_software_name} {request.client_software_version}"
     context.connection.trusts_max_timestamp = _TRUSTED_SOFTWARE.search(software) is not None
@@ -67,8 +67,8 @@ def _check_target(services: BrokerServices, request: ApiVersionsRequest) -> Erro
     INVALID_REQUEST if it sent only one of the cluster id and the node id."""
     if (request.cluster_id is None) != (request.node_id == NO_NODE):
         return ErrorCode.INVALID_REQUEST
-    meant = request.cluster_id, request.node_id
-    if request.cluster_id is None or meant == (services.cluster_id, services.node_id):
+    expected = request.cluster_id, request.node_id
+    if request.cluster_id is None or expected == (services.cluster_id, services.node_id):
         return ErrorCode.NONE
     return ErrorCode.REBOOTSTRAP_REQUIRED
 
@@ -90,7 +90,7 @@ def _response(image: MetadataImage) -> ApiVersionsResponse:
     return response
 
 
-def _is_named(request: ApiVersionsRequest) -> bool:
+def _has_valid_software_name(request: ApiVersionsRequest) -> bool:
     return bool(
         _SOFTWARE.fullmatch(request.client_software_name)
         and _SOFTWARE.fullmatch(request.client_software_version)

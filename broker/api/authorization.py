@@ -1,7 +1,7 @@
 """Enforces the ACLs that each API declares, and returns errors for whatever is denied.
 
-    request ──▶ rule.whole ──denied──▶ an error for the whole request
-            ──▶ rule.each: allowed elements are handled; the others get an error
+    request ──▶ rule.request_check ──denied──▶ an error for the whole request
+            ──▶ rule.element_checks: allowed elements are handled; the others get an error
     response ─▶ rule.hide
 
 Metadata, Fetch, DescribeTopicPartitions, ListGroups and ListTransactions can return resources that
@@ -21,7 +21,7 @@ from klamm.metadata.access import CLUSTER, OPERATIONS, AclOperation, AclResource
 from klamm.protocol.results import results_of
 from klamm.security.acls import Authorizer
 
-_EVERYTHING = {
+_ALL_OPERATIONS = {
     kind: sum(1 << operation for operation in allowed) for kind, allowed in OPERATIONS.items()
 }
 
@@ -38,13 +38,13 @@ def is_authorized(
     return authorizer is None or authorizer.allows(context.requester, operation, kind, name)
 
 
-def operations(
+def authorized_operations(
     services: BrokerServices, context: RequestContext, kind: AclResourceType, name: str = CLUSTER
 ) -> int:
     """The authorized operations on a resource: bit n stands for operation n (KIP-430)."""
     authorizer = services.authorizer
     if authorizer is None:
-        return _EVERYTHING[kind]
+        return _ALL_OPERATIONS[kind]
     return sum(1 << operation for operation in authorizer.allowed(context.requester, kind, name))
 
 
@@ -52,10 +52,10 @@ def cluster_operations(services: BrokerServices, context: RequestContext) -> int
     """The authorized operations on the cluster; 0 if the client may not describe it."""
     if not is_authorized(services, context, DESCRIBE, AclResourceType.CLUSTER):
         return 0
-    return operations(services, context, AclResourceType.CLUSTER)
+    return authorized_operations(services, context, AclResourceType.CLUSTER)
 
 
-def authorized(api: Api, authorizer: Authorizer) -> Api:
+def with_authorization(api: Api, authorizer: Authorizer) -> Api:
     """Wrap the API's handler so that it checks ACLs first."""
     rule = api.rule
 
@@ -63,36 +63,38 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
         services: BrokerServices, context: RequestContext, request: Any
     ) -> AnyResponse | Awaitable[AnyResponse]:
         caller = Caller(authorizer, context.requester, services, request, context.api_version)
-        if rule.whole is not None and (code := rule.whole(caller, request)):
+        if rule.request_check is not None and (code := rule.request_check(caller, request)):
             raise ApiError(code, f"{context.principal} is not authorized")
-        refused: list[Any] = []
-        for name in rule.each:
-            request, responses = _divide(caller, context, request, name, rule)
-            refused += responses
-        if refused and (rule.is_atomic or not any(getattr(request, name) for name in rule.each)):
-            return _merge(context, refused)
+        denied_responses: list[Any] = []
+        for name in rule.element_checks:
+            request, responses = _split_denied(caller, context, request, name, rule)
+            denied_responses += responses
+        if denied_responses and (
+            rule.is_atomic or not any(getattr(request, name) for name in rule.element_checks)
+        ):
+            return _merge(context, denied_responses)
         pending = api.handle(services, context, request)
-        if not refused and rule.hide is None:
+        if not denied_responses and rule.hide is None:
             return pending
 
-        def whole(response: Any) -> AnyResponse:
+        def finish(response: Any) -> AnyResponse:
             if rule.hide is not None:
                 rule.hide(caller, request, response)
-            return _merge(context, [response, *refused])
+            return _merge(context, [response, *denied_responses])
 
-        return _when_done(pending, whole) if isinstance(pending, Awaitable) else whole(pending)
+        return _when_done(pending, finish) if isinstance(pending, Awaitable) else finish(pending)
 
     return replace(api, handle=check_and_handle)
 
 
-def _divide(
+def _split_denied(
     caller: Caller, context: RequestContext, request: Any, name: str, rule: Rule
 ) -> tuple[Any, list[Any]]:
     """Split one of the request's arrays. Returns a request with only the allowed elements, and
     error responses for the rest."""
     by_code: dict[ErrorCode, list[Any]] = {}
     for element in getattr(request, name) or ():
-        by_code.setdefault(rule.each[name](caller, element), []).append(element)
+        by_code.setdefault(rule.element_checks[name](caller, element), []).append(element)
     allowed = by_code.pop(ErrorCode.NONE, [])
     if not by_code:
         return request, []
@@ -100,8 +102,8 @@ def _divide(
         by_code[ErrorCode.OPERATION_NOT_ATTEMPTED] = allowed
     responses = []
     for code, elements in by_code.items():
-        rest = replace(request, **{name: elements})
-        response: Any = error_response(context.api_key, context.api_version, rest, code)
+        denied_request = replace(request, **{name: elements})
+        response: Any = error_response(context.api_key, context.api_version, denied_request, code)
         if response is None:  # Produce with acks=0: append nothing.
             raise ApiError(code, f"{context.principal} is not authorized")
         if hasattr(response, "error_code"):
@@ -121,6 +123,6 @@ def _merge(context: RequestContext, responses: list[Any]) -> AnyResponse:
 
 
 async def _when_done(
-    response: Awaitable[AnyResponse], whole: Callable[[Any], AnyResponse]
+    response: Awaitable[AnyResponse], finish: Callable[[Any], AnyResponse]
 ) -> AnyResponse:
-    return whole(await response)
+    return finish(await response)

@@ -12,7 +12,7 @@ As in Kafka, if the creation fails, the reason appears only in the broker's log.
 import asyncio
 from functools import partial
 
-from broker.api.changes import charge
+from broker.api.changes import mutation_charge
 from broker.api.context import BrokerServices, RequestContext
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
@@ -48,10 +48,10 @@ def create_in_background(
         if name not in creations and len(creations) < CREATIONS_MAX:
             task = asyncio.create_task(_create(services, name, context), name=f"create {name}")
             creations[name] = task
-            task.add_done_callback(partial(_on_ended, creations, name))
+            task.add_done_callback(partial(_on_creation_done, creations, name))
 
 
-async def internal_topic(services: BrokerServices, name: str) -> None:
+async def ensure_internal_topic(services: BrokerServices, name: str) -> None:
     """Create an internal topic if it is missing, and wait a short time for it."""
     if services.image.topics.named(name) is None:
         create_in_background(services, [name], None)
@@ -59,11 +59,11 @@ async def internal_topic(services: BrokerServices, name: str) -> None:
             await asyncio.wait([creation], timeout=RESPONSE_WAIT_MS / 1_000)
 
 
-def _on_ended(creations: dict[str, "asyncio.Task[None]"], name: str, _: object) -> None:
+def _on_creation_done(creations: dict[str, "asyncio.Task[None]"], name: str, _: object) -> None:
     del creations[name]
 
 
-def _topic(config: BrokerConfig, name: str) -> pb.NewTopic:
+def _new_topic(config: BrokerConfig, name: str) -> pb.NewTopic:
     if name == TRANSACTIONS_TOPIC:
         return pb.NewTopic(
             name=name,
@@ -98,20 +98,20 @@ def _topic(config: BrokerConfig, name: str) -> pb.NewTopic:
 async def _create(services: BrokerServices, name: str, context: RequestContext | None) -> None:
     config = services.config
     request = pb.CreateTopicsRequest(
-        topics=[_topic(config, name)],
+        topics=[_new_topic(config, name)],
         timeout_ms=CREATE_TIMEOUT_MS,
         principal=ANONYMOUS,
         request_id=f"auto-create by broker {config.node_id}, {ApiKey.METADATA.name}",
     )
     if context is not None:
         request.principal = context.principal
-        request.charge.CopyFrom(charge(context, strict=True))
+        request.charge.CopyFrom(mutation_charge(context, strict=True))
     try:
         response = await services.controllers.create_topics(request, CREATE_TIMEOUT_MS)
         (result,) = response.results
         if result.error_code == pb.ERROR_CODE_NONE:
-            end = Offset(response.committed_offset)
-            await services.metadata.wait_for(end, CREATE_TIMEOUT_MS)
+            committed_offset = Offset(response.committed_offset)
+            await services.metadata.wait_for(committed_offset, CREATE_TIMEOUT_MS)
     except (KlammError, TimeoutError) as error:
         _failures.warning("failed to create topic", topic=name, reason=error)
         return

@@ -21,11 +21,11 @@ INLINE_BYTES_MAX = 32 * 1024
 """The maximum total `admission.decoding_cost` of batches that are decoded inline. That takes up to
 a millisecond."""
 
-TRIP_S = 0.005
+THREAD_SLICE_S = 0.005
 """How much CPU time a request may use in the thread before other requests get a turn. A request's
 batches share one trip to the thread, because each trip takes milliseconds on a busy broker."""
 
-GROWN_BYTES_MAX = 64 * 1024 * 1024
+GROWTH_BYTES_MAX = 64 * 1024 * 1024
 """How many bytes recompression (`compression.type`) may add to a request's batches, which are all
 held in memory."""
 
@@ -36,7 +36,7 @@ Errors = dict[PartitionKey, ApiError]
 """For each partition whose batch must not be appended, the reason."""
 
 
-class Decoded(NamedTuple):
+class DecodeResult(NamedTuple):
     """The outcome of decoding some batches. Each partition is in one of the two fields."""
 
     batches: dict[PartitionKey, memoryview]
@@ -53,11 +53,11 @@ class DecodeTask(NamedTuple):
     """Decodes the batch. It may raise `ApiError`."""
 
 
-def to_decode(
+def find_decode_tasks(
     services: BrokerServices, connection: ConnectionState, request: ProduceRequest
 ) -> dict[PartitionKey, DecodeTask]:
     """The batches that have to be decoded. Empty for most requests."""
-    found: dict[PartitionKey, DecodeTask] = {}
+    tasks: dict[PartitionKey, DecodeTask] = {}
     trusts_max_timestamp = connection.trusts_max_timestamp
     must_be_decoded = admission.must_be_decoded
     partition_of = services.replicas.partition
@@ -79,10 +79,10 @@ def to_decode(
                     wall_ms,
                     trusts_max_timestamp=trusts_max_timestamp,
                 )
-                found[topic.name, partition_data.index] = DecodeTask(
+                tasks[topic.name, partition_data.index] = DecodeTask(
                     admission.decoding_cost(batch), len(batch), decode
                 )
-    return found
+    return tasks
 
 
 def are_small(tasks: Mapping[PartitionKey, DecodeTask]) -> bool:
@@ -90,34 +90,36 @@ def are_small(tasks: Mapping[PartitionKey, DecodeTask]) -> bool:
     return sum(task.cost for task in tasks.values()) <= INLINE_BYTES_MAX
 
 
-def decode_inline(tasks: Mapping[PartitionKey, DecodeTask]) -> Decoded:
-    decoded = Decoded({}, {})
+def decode_inline(tasks: Mapping[PartitionKey, DecodeTask]) -> DecodeResult:
+    decoded = DecodeResult({}, {})
     for key, task in tasks.items():
         _decode(key, task, decoded)
     return decoded
 
 
-async def decode_in_thread(tasks: Mapping[PartitionKey, DecodeTask]) -> Decoded:
-    """Decode batches until they have grown by GROWN_BYTES_MAX. Clients resend the rest."""
-    decoded = Decoded({}, {})
-    left = deque(tasks.items())
-    growth_bytes_left = GROWN_BYTES_MAX
-    while left and growth_bytes_left > 0:
-        growth_bytes_left = await records_thread.run(_decode_some, left, decoded, growth_bytes_left)
-    why = f"compression.type adds over {GROWN_BYTES_MAX} bytes to the request's batches"
-    for key, _ in left:
+async def decode_in_thread(tasks: Mapping[PartitionKey, DecodeTask]) -> DecodeResult:
+    """Decode batches until they have grown by GROWTH_BYTES_MAX. Clients resend the rest."""
+    decoded = DecodeResult({}, {})
+    remaining = deque(tasks.items())
+    growth_bytes_left = GROWTH_BYTES_MAX
+    while remaining and growth_bytes_left > 0:
+        growth_bytes_left = await records_thread.run(
+            _decode_some, remaining, decoded, growth_bytes_left
+        )
+    why = f"compression.type adds over {GROWTH_BYTES_MAX} bytes to the request's batches"
+    for key, _ in remaining:
         decoded.errors[key] = ApiError(ErrorCode.REQUEST_TIMED_OUT, why)
     return decoded
 
 
 def _decode_some(
-    left: deque[tuple[PartitionKey, DecodeTask]], decoded: Decoded, growth_bytes_left: int
+    remaining: deque[tuple[PartitionKey, DecodeTask]], decoded: DecodeResult, growth_bytes_left: int
 ) -> int:
-    """Decode batches from `left` into `decoded` for TRIP_S, but at least one batch. Returns how
-    many bytes the remaining batches may still grow by."""
-    deadline_s = time.thread_time() + TRIP_S
-    while left and growth_bytes_left > 0:
-        key, task = left.popleft()
+    """Decode batches from `remaining` into `decoded` for THREAD_SLICE_S, but at least one batch.
+    Returns how many bytes the remaining batches may still grow by."""
+    deadline_s = time.thread_time() + THREAD_SLICE_S
+    while remaining and growth_bytes_left > 0:
+        key, task = remaining.popleft()
         _decode(key, task, decoded)
         if key in decoded.batches:
             growth_bytes_left -= len(decoded.batches[key]) - task.size_bytes
@@ -126,7 +128,7 @@ def _decode_some(
     return growth_bytes_left
 
 
-def _decode(key: PartitionKey, task: DecodeTask, decoded: Decoded) -> None:
+def _decode(key: PartitionKey, task: DecodeTask, decoded: DecodeResult) -> None:
     """Decode one batch, and add it or its error to `decoded`."""
     try:
         decoded.batches[key] = task.decode()

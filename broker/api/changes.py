@@ -36,18 +36,18 @@ NEW_PARTITIONS_LIMITS = (
 _clock = SystemClock()
 
 
-class Committed(Protocol):
+class CommittedResponse(Protocol):
     """The field that all responses to changes have in common."""
 
     @property
     def committed_offset(self) -> int: ...
 
 
-Response = TypeVar("Response", bound=Committed)
+Response = TypeVar("Response", bound=CommittedResponse)
 
 
-async def change(
-    services: BrokerServices, timeout_ms: int, call: Callable[[int], Awaitable[Response]]
+async def forward_change(
+    services: BrokerServices, timeout_ms: int, send: Callable[[int], Awaitable[Response]]
 ) -> Response:
     """Make a change, and wait until this broker has applied it.
 
@@ -56,7 +56,7 @@ async def change(
 
     Args:
         timeout_ms: The client's timeout for both steps.
-        call: Sends the request to the active controller. Its argument is the timeout in ms.
+        send: Sends the request to the active controller. Its argument is the timeout in ms.
 
     Raises:
         ApiError: The change was rejected, or timed out with an unknown outcome. The message says
@@ -65,9 +65,9 @@ async def change(
     timeout_ms = max(1, min(timeout_ms, TIMEOUT_MS_MAX))
     deadline_ms = _clock.monotonic_ms() + timeout_ms
     try:
-        response = await call(timeout_ms)
-        left_ms = max(1, deadline_ms - _clock.monotonic_ms())
-        await services.metadata.wait_for(Offset(response.committed_offset), left_ms)
+        response = await send(timeout_ms)
+        remaining_ms = max(1, deadline_ms - _clock.monotonic_ms())
+        await services.metadata.wait_for(Offset(response.committed_offset), remaining_ms)
     except TimeoutError:
         # The controller may have refused some items of the request, or all of them.
         raise ApiError(
@@ -85,7 +85,7 @@ def request_id(context: RequestContext) -> str:
     return f"{context.client_id or '-'} at {context.client_host}"[:1_024]
 
 
-def charge(context: RequestContext, *, strict: bool) -> pb.MutationCharge:
+def mutation_charge(context: RequestContext, *, strict: bool) -> pb.MutationCharge:
     """Identify the quota that a partition change is charged to (KIP-599). `strict` means that the
     client understands THROTTLING_QUOTA_EXCEEDED, and retries by itself."""
     return pb.MutationCharge(client_id=context.client_id or "", strict=strict)

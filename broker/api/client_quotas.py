@@ -5,7 +5,7 @@ Quotas are read from this broker's image. Changes are sent to the active control
 
 from collections.abc import Callable
 
-from broker.api.changes import change, request_id
+from broker.api.changes import forward_change, request_id
 from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import ALTER_CONFIGS, DESCRIBE_CONFIGS, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
@@ -43,7 +43,7 @@ DEFAULT_ONLY = 1
 ANY = 2
 """Kafka's match types."""
 
-Matches = Callable[[str], bool]
+NamePredicate = Callable[[str], bool]
 
 
 def describe(
@@ -52,13 +52,15 @@ def describe(
     """Return the quotas of entities that match all components of the filter. If `strict`, they may
     have no other components."""
     try:
-        wanted = _components(request.components)
+        predicates = _parse_filter(request.components)
     except ApiError as error:
         return DescribeClientQuotasResponse(
             error_code=error.code, error_message=error.message, entries=None
         )
     quotas = image.quotas
-    found = sorted(quota for quota in quotas if _fits(quota, wanted, strict=request.strict))
+    matching = sorted(
+        quota for quota in quotas if _matches_filter(quota, predicates, strict=request.strict)
+    )
     entries = [
         EntryData(
             entity=[EntityData(entity_type=kind, entity_name=name or None) for kind, name in quota],
@@ -66,34 +68,34 @@ def describe(
                 ValueData(key=key, value=value) for key, value in sorted(quotas[quota].items())
             ],
         )
-        for quota in found
+        for quota in matching
     ]
     return DescribeClientQuotasResponse(entries=entries)
 
 
-def _components(components: list[ComponentData]) -> dict[str, Matches]:
+def _parse_filter(components: list[ComponentData]) -> dict[str, NamePredicate]:
     """Returns a predicate for each entity type.
 
     Raises:
         ApiError: The filter is invalid.
     """
-    wanted: dict[str, Matches] = {}
+    predicates: dict[str, NamePredicate] = {}
     for component in components:
         kind = component.entity_type
         if not kind:
             raise ApiError(ErrorCode.INVALID_REQUEST, "the entity type must not be empty")
-        if kind in wanted:
+        if kind in predicates:
             raise ApiError(ErrorCode.INVALID_REQUEST, f"duplicate {kind} in the filter")
         if kind not in (USER, CLIENT_ID, IP):
             raise ApiError(ErrorCode.UNSUPPORTED_VERSION, f"unknown entity type {kind!r}")
-        wanted[kind] = _match(component)
-    if IP in wanted and len(wanted) > 1:
+        predicates[kind] = _predicate_for(component)
+    if IP in predicates and len(predicates) > 1:
         why = f"{IP} cannot be combined with {USER} or {CLIENT_ID} in a filter"
         raise ApiError(ErrorCode.INVALID_REQUEST, why)
-    return wanted
+    return predicates
 
 
-def _match(component: ComponentData) -> Matches:
+def _predicate_for(component: ComponentData) -> NamePredicate:
     kind = component.match_type
     name = component.match
     if kind not in (EXACT, DEFAULT_ONLY, ANY):
@@ -108,11 +110,13 @@ def _match(component: ComponentData) -> Matches:
     return lambda entity_name: entity_name == name != DEFAULT
 
 
-def _fits(entity: QuotaEntity, wanted: dict[str, Matches], *, strict: bool) -> bool:
+def _matches_filter(
+    entity: QuotaEntity, predicates: dict[str, NamePredicate], *, strict: bool
+) -> bool:
     names = dict(entity)
-    if strict and len(names) != len(wanted):
+    if strict and len(names) != len(predicates):
         return False
-    return all(kind in names and fits(names[kind]) for kind, fits in wanted.items())
+    return all(kind in names and predicate(names[kind]) for kind, predicate in predicates.items())
 
 
 async def alter(
@@ -120,18 +124,18 @@ async def alter(
 ) -> AlterClientQuotasResponse:
     """Change quotas, and wait until this broker's image includes them. Each entity has its own
     result."""
-    refusals = [_refusal(entry) for entry in request.entries]
-    good = [entry for entry, why in zip(request.entries, refusals, strict=True) if why is None]
-    results = iter(await _alter(services, context, request, good) if good else ())
+    reasons = [_validation_error(entry) for entry in request.entries]
+    valid = [entry for entry, why in zip(request.entries, reasons, strict=True) if why is None]
+    results = iter(await _alter(services, context, request, valid) if valid else ())
     return AlterClientQuotasResponse(
         entries=[
-            next(results) if why is None else _altered(entry, ErrorCode.INVALID_REQUEST, why)
-            for entry, why in zip(request.entries, refusals, strict=True)
+            next(results) if why is None else _entry_result(entry, ErrorCode.INVALID_REQUEST, why)
+            for entry, why in zip(request.entries, reasons, strict=True)
         ]
     )
 
 
-def _refusal(entry: RequestEntryData) -> str | None:
+def _validation_error(entry: RequestEntryData) -> str | None:
     """Return why the entry is invalid, if it is. In Kafka, the default entity has a null name, and
     an empty name is invalid. In the controllers' messages, an empty name means the default."""
     for entity in entry.entity:
@@ -146,7 +150,7 @@ async def _alter(
     request: AlterClientQuotasRequest,
     entries: list[RequestEntryData],
 ) -> list[altering.EntryData]:
-    wire = pb.AlterClientQuotasRequest(
+    controller_request = pb.AlterClientQuotasRequest(
         entities=[_entity(entry) for entry in entries],
         timeout_ms=ALTER_TIMEOUT_MS,
         validate_only=request.validate_only,
@@ -154,12 +158,12 @@ async def _alter(
         request_id=request_id(context),
     )
 
-    async def call(timeout_ms: int) -> pb.AlterClientQuotasResponse:
-        return await services.controllers.alter_client_quotas(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.AlterClientQuotasResponse:
+        return await services.controllers.alter_client_quotas(controller_request, timeout_ms)
 
-    response = await change(services, ALTER_TIMEOUT_MS, call)
+    response = await forward_change(services, ALTER_TIMEOUT_MS, send)
     return [
-        _altered(requested, result.error_code, result.error_message)
+        _entry_result(requested, result.error_code, result.error_message)
         for requested, result in zip(entries, response.results, strict=True)
     ]
 
@@ -177,7 +181,7 @@ def _entity(entry: RequestEntryData) -> pb.AlterQuotaEntity:
     )
 
 
-def _altered(entry: RequestEntryData, code: int, message: str) -> altering.EntryData:
+def _entry_result(entry: RequestEntryData, code: int, message: str) -> altering.EntryData:
     return altering.EntryData(error_code=code, error_message=message or None, entity=entry.entity)
 
 

@@ -11,7 +11,7 @@ this process, and are not persisted.
 from collections.abc import Iterable
 
 from broker.api import config_entries, loggers
-from broker.api.changes import change, request_id
+from broker.api.changes import forward_change, request_id
 from broker.api.config_entries import Entries
 from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import (
@@ -67,17 +67,19 @@ async def alter(
 ) -> IncrementalAlterConfigsResponse:
     """Change configs, and wait until this broker's image includes them. Each resource has its own
     result."""
-    decided = [
-        _decide(services, resource, validate_only=request.validate_only)
+    local_results = [
+        _handle_locally(services, resource, validate_only=request.validate_only)
         for resource in request.resources
     ]
-    others = [
+    to_forward = [
         requested
-        for requested, done in zip(request.resources, decided, strict=True)
-        if done is None
+        for requested, local_result in zip(request.resources, local_results, strict=True)
+        if local_result is None
     ]
-    results = iter(await _alter(services, context, request, others) if others else ())
-    return IncrementalAlterConfigsResponse(responses=[done or next(results) for done in decided])
+    results = iter(await _alter(services, context, request, to_forward) if to_forward else ())
+    return IncrementalAlterConfigsResponse(
+        responses=[local_result or next(results) for local_result in local_results]
+    )
 
 
 async def replace(
@@ -105,8 +107,10 @@ async def replace(
                 configs=changes,
             )
         )
-    wire = IncrementalAlterConfigsRequest(resources=resources, validate_only=request.validate_only)
-    response = await alter(services, context, wire)
+    incremental_request = IncrementalAlterConfigsRequest(
+        resources=resources, validate_only=request.validate_only
+    )
+    response = await alter(services, context, incremental_request)
     return AlterConfigsResponse(
         responses=[
             ReplacedConfigs(
@@ -137,7 +141,7 @@ async def describe(
         if resource.configuration_keys is not None:
             resource.configuration_keys = list(dict.fromkeys(resource.configuration_keys))
         try:
-            result.configs = _described(services, resource)
+            result.configs = _describe_resource(services, resource)
         except ApiError as error:
             result.error_code = error.code
             result.error_message = error.message
@@ -157,24 +161,27 @@ def list_resources(
     have configs (KIP-1142). Version 0 lists only subscriptions."""
     topics = ((ResourceType.TOPIC, topic.name) for topic in image.topics)
     brokers = [(ResourceType.BROKER, str(broker)) for broker in sorted(image.brokers)]
-    logging = [(loggers.BROKER_LOGGER, name) for _, name in brokers]
-    others = (ResourceType.GROUP, ResourceType.CLIENT_METRICS)
-    configured = sorted(config for config in image.configs if config[0] in others)
-    wanted = set(request.resource_types) or {*map(int, ResourceType), loggers.BROKER_LOGGER}
+    broker_loggers = [(loggers.BROKER_LOGGER, name) for _, name in brokers]
+    other_types = (ResourceType.GROUP, ResourceType.CLIENT_METRICS)
+    configured = sorted(config for config in image.configs if config[0] in other_types)
+    requested_types = set(request.resource_types) or {
+        *map(int, ResourceType),
+        loggers.BROKER_LOGGER,
+    }
     if context.api_version < TYPES_VERSION:
-        wanted = {ResourceType.CLIENT_METRICS}
-    if not wanted <= {*map(int, ResourceType), loggers.BROKER_LOGGER}:
+        requested_types = {ResourceType.CLIENT_METRICS}
+    if not requested_types <= {*map(int, ResourceType), loggers.BROKER_LOGGER}:
         return ListConfigResourcesResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
     return ListConfigResourcesResponse(
         config_resources=[
             ConfigResource(resource_name=name, resource_type=kind)
-            for kind, name in (*topics, *brokers, *logging, *configured)
-            if kind in wanted
+            for kind, name in (*topics, *brokers, *broker_loggers, *configured)
+            if kind in requested_types
         ]
     )
 
 
-def _described(services: BrokerServices, resource: DescribeConfigsResource) -> Entries:
+def _describe_resource(services: BrokerServices, resource: DescribeConfigsResource) -> Entries:
     name = resource.resource_name
     keys = resource.configuration_keys or None
     match resource.resource_type:
@@ -186,38 +193,40 @@ def _described(services: BrokerServices, resource: DescribeConfigsResource) -> E
                     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {name!r} does not exist"
                 )
             overrides = services.image.config(ResourceType.TOPIC, name)
-            return config_entries.of_topic(services, overrides, keys)
+            return config_entries.describe_topic(services, overrides, keys)
         case ResourceType.GROUP:
-            _check_named(name, "Group name")
-            return config_entries.of_group(services, name, keys)
+            _check_not_empty(name, "Group name")
+            return config_entries.describe_group(services, name, keys)
         case ResourceType.CLIENT_METRICS:
-            _check_named(name, "Client metrics subscription name")
-            return config_entries.of_client_metrics(services, name, keys)
+            _check_not_empty(name, "Client metrics subscription name")
+            return config_entries.describe_client_metrics(services, name, keys)
         case ResourceType.BROKER if name == "":
-            return config_entries.of_all_brokers(services, keys)
+            return config_entries.describe_all_brokers(services, keys)
         case ResourceType.BROKER:
-            _check_is_me(services, name, "Broker id", " or empty string")
-            return config_entries.of_this_broker(services, keys)
+            _check_is_this_broker(services, name, "Broker id", " or empty string")
+            return config_entries.describe_this_broker(services, keys)
         case loggers.BROKER_LOGGER:
-            _check_named(name, "Broker id")
-            _check_is_me(services, name, "Broker id")
-            return loggers.described(keys)
+            _check_not_empty(name, "Broker id")
+            _check_is_this_broker(services, name, "Broker id")
+            return loggers.describe(keys)
     raise ApiError(
         ErrorCode.INVALID_REQUEST, f"Unsupported resource type: {resource.resource_type}"
     )
 
 
-def _check_named(name: str, what: str) -> None:
+def _check_not_empty(name: str, label: str) -> None:
     if not name:
-        raise ApiError(ErrorCode.INVALID_REQUEST, f"{what} must not be empty")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{label} must not be empty")
 
 
-def _check_is_me(services: BrokerServices, name: str, what: str, others: str = "") -> None:
+def _check_is_this_broker(
+    services: BrokerServices, name: str, label: str, alternatives: str = ""
+) -> None:
     """Clients send requests about a broker to that broker."""
     if not name.removeprefix("-").isdecimal():
-        raise ApiError(ErrorCode.INVALID_REQUEST, f"{what} must be an integer, but it is: {name}")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{label} must be an integer, but it is: {name}")
     if name != str(services.node_id):
-        expected = f"expected {services.node_id}{others}, but received {name}"
+        expected = f"expected {services.node_id}{alternatives}, but received {name}"
         raise ApiError(ErrorCode.INVALID_REQUEST, f"Unexpected broker id, {expected}")
 
 
@@ -232,7 +241,7 @@ _OPERATIONS = (
 _DELETE = 1
 
 
-def _decide(
+def _handle_locally(
     services: BrokerServices, resource: AlterConfigsResource, *, validate_only: bool
 ) -> AlterConfigsResourceResponse | None:
     """Return a response if this broker rejects the change, or if the change is to its loggers.
@@ -244,7 +253,7 @@ def _decide(
         if resource.resource_type != loggers.BROKER_LOGGER:
             _check_change(services, resource)
             return None
-        _check_is_me(services, resource.resource_name, "Node id")
+        _check_is_this_broker(services, resource.resource_name, "Node id")
         loggers.alter(resource.configs, validate_only=validate_only)
     except ApiError as error:
         result.error_code = error.code
@@ -271,11 +280,11 @@ def _check_change(services: BrokerServices, resource: AlterConfigsResource) -> N
             f"{len(name)}",
         )
     if kind == ResourceType.BROKER and name:
-        _check_is_me(services, name, "Node id")
+        _check_is_this_broker(services, name, "Node id")
     for config in resource.configs:
         if not 0 <= config.config_operation < len(_OPERATIONS):
-            what = f"{config.name}: unknown operation {config.config_operation}"
-            raise ApiError(ErrorCode.INVALID_REQUEST, what)
+            problem = f"{config.name}: unknown operation {config.config_operation}"
+            raise ApiError(ErrorCode.INVALID_REQUEST, problem)
         if kind == ResourceType.GROUP and config.config_operation != _DELETE:
             why = limit_violation(config.name, config.value or "", services.config)
             if why is not None:
@@ -288,19 +297,19 @@ async def _alter(
     request: IncrementalAlterConfigsRequest,
     resources: list[AlterConfigsResource],
 ) -> list[AlterConfigsResourceResponse]:
-    wire = pb.IncrementalAlterConfigsRequest(
+    controller_request = pb.IncrementalAlterConfigsRequest(
         timeout_ms=ALTER_TIMEOUT_MS,
         validate_only=request.validate_only,
         principal=context.principal,
         request_id=request_id(context),
     )
     for resource in resources:
-        _add(wire, resource)
+        _add_resource(controller_request, resource)
 
-    async def call(timeout_ms: int) -> pb.IncrementalAlterConfigsResponse:
-        return await services.controllers.incremental_alter_configs(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.IncrementalAlterConfigsResponse:
+        return await services.controllers.incremental_alter_configs(controller_request, timeout_ms)
 
-    response = await change(services, ALTER_TIMEOUT_MS, call)
+    response = await forward_change(services, ALTER_TIMEOUT_MS, send)
     return [
         AlterConfigsResourceResponse(
             error_code=result.error_code,
@@ -312,9 +321,11 @@ async def _alter(
     ]
 
 
-def _add(wire: pb.IncrementalAlterConfigsRequest, resource: AlterConfigsResource) -> None:
+def _add_resource(
+    controller_request: pb.IncrementalAlterConfigsRequest, resource: AlterConfigsResource
+) -> None:
     """Add a resource to the request in place, which is faster than building a list of messages."""
-    added = wire.resources.add(
+    added = controller_request.resources.add(
         resource_type=records_pb2.ConfigResourceType.ValueType(resource.resource_type),
         resource_name=resource.resource_name,
     )
@@ -328,13 +339,13 @@ def _add(wire: pb.IncrementalAlterConfigsRequest, resource: AlterConfigsResource
 
 _RESOURCES = Limit(RESOURCES_MAX, "resources", ["resources"])
 _ALTER_LIMITS = (_RESOURCES, Limit(TOTAL_CONFIGS_MAX, "configs", ["resources.configs"]))
-_MAY_ALTER = Rule(each={"resources": on_config(ALTER_CONFIGS)})
+_MAY_ALTER = Rule(element_checks={"resources": on_config(ALTER_CONFIGS)})
 
 APIS = (
     Api(
         ApiKey.DESCRIBE_CONFIGS,
         describe,
-        Rule(each={"resources": on_config(DESCRIBE_CONFIGS)}),
+        Rule(element_checks={"resources": on_config(DESCRIBE_CONFIGS)}),
         limits=[_RESOURCES],
         has_large_responses=True,
     ),

@@ -42,13 +42,13 @@ def handle(
     has_keys = request.key or request.coordinator_keys  # Without keys, no ACL was checked.
     if not has_keys or topic is None or services.image.topics.named(topic) is not None:
         return _respond(services, context, request)
-    return _create_first(topic, services, context, request)
+    return _create_topic_and_respond(topic, services, context, request)
 
 
-async def _create_first(
+async def _create_topic_and_respond(
     topic: str, services: BrokerServices, context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
-    await auto_create.internal_topic(services, topic)
+    await auto_create.ensure_internal_topic(services, topic)
     return _respond(services, context, request)
 
 
@@ -57,10 +57,14 @@ def _respond(
 ) -> FindCoordinatorResponse:
     is_batched = context.api_version >= BATCHED_KEYS_VERSION
     keys = request.coordinator_keys if is_batched else [request.key]
-    found = [_coordinator(services, context, request.key_type, key) for key in keys]
-    response = FindCoordinatorResponse(coordinators=found) if is_batched else _unbatched(found[0])
-    refused = (coordinator.key for coordinator in found if coordinator.error_code)
-    if any(_may_be_replaced(services, request.key_type, key) for key in refused):
+    coordinators = [_coordinator(services, context, request.key_type, key) for key in keys]
+    response = (
+        FindCoordinatorResponse(coordinators=coordinators)
+        if is_batched
+        else _single_key_response(coordinators[0])
+    )
+    failed_keys = (coordinator.key for coordinator in coordinators if coordinator.error_code)
+    if any(_may_be_replaced(services, request.key_type, key) for key in failed_keys):
         raise RespondAndClose(response)
     return response
 
@@ -74,13 +78,13 @@ def _may_be_replaced(services: BrokerServices, key_type: int, key: str) -> bool:
     return stale_leader.may_have_lost_leadership(services.replicas, [(topic.name, index)])
 
 
-def _unbatched(one: Coordinator) -> FindCoordinatorResponse:
+def _single_key_response(coordinator: Coordinator) -> FindCoordinatorResponse:
     return FindCoordinatorResponse(
-        error_code=one.error_code,
-        error_message=one.error_message,
-        node_id=one.node_id,
-        host=one.host,
-        port=one.port,
+        error_code=coordinator.error_code,
+        error_message=coordinator.error_message,
+        node_id=coordinator.node_id,
+        host=coordinator.host,
+        port=coordinator.port,
     )
 
 
@@ -89,26 +93,26 @@ def _coordinator(
 ) -> Coordinator:
     name = TOPICS.get(key_type)
     if name is None:
-        return _none(key, ErrorCode.INVALID_REQUEST, f"unknown coordinator type {key_type}")
+        return _error_result(key, ErrorCode.INVALID_REQUEST, f"unknown coordinator type {key_type}")
     image = services.image
     topic = image.topics.named(name)
     if topic is None:
-        return _none(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{name} is being created")
+        return _error_result(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{name} is being created")
     leader = topic.partitions[partition_of(key, len(topic.partitions))].leader
     if leader == services.node_id and _may_be_replaced(services, key_type, key):
         why = "this broker has no session with the controllers, and may have been replaced"
-        return _none(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
+        return _error_result(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
     broker = image.brokers.get(leader)
     endpoint = None if broker is None else broker.endpoint(context.listener)
     if broker is None or endpoint is None or broker.fenced:
-        return _none(
+        return _error_result(
             key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "the coordinator's partition has no leader"
         )
     return Coordinator(key=key, node_id=leader, host=endpoint.host, port=endpoint.port)
 
 
-def _none(key: str, code: ErrorCode, sentence: str) -> Coordinator:
-    return Coordinator(key=key, node_id=-1, port=-1, error_code=code, error_message=sentence)
+def _error_result(key: str, code: ErrorCode, message: str) -> Coordinator:
+    return Coordinator(key=key, node_id=-1, port=-1, error_code=code, error_message=message)
 
 
 def _may_find(caller: Caller, request: FindCoordinatorRequest) -> ErrorCode:
@@ -126,7 +130,7 @@ APIS = (
     Api(
         ApiKey.FIND_COORDINATOR,
         handle,
-        Rule(_may_find, each={"coordinator_keys": _may_find_key}),
+        Rule(_may_find, element_checks={"coordinator_keys": _may_find_key}),
         is_divisible=True,
     ),
 )

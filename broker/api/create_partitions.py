@@ -1,6 +1,6 @@
 """CreatePartitions (key 37), which is forwarded to the active controller. Source: KIP-195."""
 
-from broker.api.changes import NEW_PARTITIONS_LIMITS, change, charge, request_id
+from broker.api.changes import NEW_PARTITIONS_LIMITS, forward_change, mutation_charge, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Rule, on_topic
 from klamm.protocol.api import ApiKey
@@ -19,7 +19,7 @@ async def handle(
     services: BrokerServices, context: RequestContext, request: CreatePartitionsRequest
 ) -> CreatePartitionsResponse:
     """Add partitions, and wait until this broker's image includes them."""
-    wire = pb.CreatePartitionsRequest(
+    controller_request = pb.CreatePartitionsRequest(
         topics=[
             pb.MorePartitions(
                 name=topic.name,
@@ -34,14 +34,14 @@ async def handle(
         validate_only=request.validate_only,
         principal=context.principal,
         request_id=request_id(context),
-        charge=charge(context, strict=context.api_version >= STRICT_VERSION),
+        charge=mutation_charge(context, strict=context.api_version >= STRICT_VERSION),
     )
 
-    async def call(timeout_ms: int) -> pb.CreatePartitionsResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.create_partitions(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.CreatePartitionsResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.create_partitions(controller_request, timeout_ms)
 
-    response = await change(services, request.timeout_ms, call)
+    response = await forward_change(services, request.timeout_ms, send)
     return CreatePartitionsResponse(
         throttle_time_ms=response.throttle_time_ms,
         results=[
@@ -59,7 +59,7 @@ APIS = (
     Api(
         ApiKey.CREATE_PARTITIONS,
         handle,
-        Rule(each={"topics": on_topic(ALTER)}),
+        Rule(element_checks={"topics": on_topic(ALTER)}),
         is_change=True,
         limits=NEW_PARTITIONS_LIMITS,
     ),

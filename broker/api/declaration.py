@@ -39,7 +39,7 @@ TOPIC = AclResourceType.TOPIC
 GROUP = AclResourceType.GROUP
 TRANSACTIONAL_ID = AclResourceType.TRANSACTIONAL_ID
 
-_REFUSALS = {
+_AUTHORIZATION_ERRORS = {
     TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
     GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,
     TRANSACTIONAL_ID: ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
@@ -65,13 +65,13 @@ class Caller:
     ) -> ErrorCode:
         """Returns NONE, or the authorization error for this type of resource."""
         allowed = self.authorizer.allows(self.requester, operation, kind, name)
-        return ErrorCode.NONE if allowed else _REFUSALS[kind]
+        return ErrorCode.NONE if allowed else _AUTHORIZATION_ERRORS[kind]
 
 
 Check = Callable[[Caller, Any], ErrorCode]
 """Checks a request, or an element of it. Returns NONE if it is allowed."""
 
-Hide = Callable[[Caller, Any, Any], None]
+ResponseFilter = Callable[[Caller, Any, Any], None]
 """Removes whatever the user may not see from a response: (caller, request, response)."""
 
 
@@ -79,12 +79,12 @@ Hide = Callable[[Caller, Any, Any], None]
 class Rule:
     """The permissions that a client needs. `Rule()` allows everything."""
 
-    whole: Check | None = None
+    request_check: Check | None = None
     """Checks the whole request."""
-    each: Mapping[str, Check] = field(default_factory=dict)
+    element_checks: Mapping[str, Check] = field(default_factory=dict)
     """A check for each element of an array, keyed by the array's field name. Each denied element
     gets its own error."""
-    hide: Hide | None = None
+    hide: ResponseFilter | None = None
     is_atomic: bool = False
     """Whether one denied element fails the whole request. The others then get
     OPERATION_NOT_ATTEMPTED."""
@@ -95,7 +95,7 @@ class Limit:
     """A limit on the total number of elements in some of a request's arrays."""
 
     maximum: int
-    what: str
+    label: str
     """What the error message calls the elements."""
     arrays: Sequence[str]
     """The path of each array, such as `topics.partitions`."""
@@ -112,7 +112,7 @@ class Limit:
         """
         count = sum(len(_elements_at(request, path)) for path in self.arrays)
         if count > self.maximum:
-            why = f"at most {self.maximum} {self.what} are allowed, got {count}"
+            why = f"at most {self.maximum} {self.label} are allowed, got {count}"
             raise ApiError(self.code, why)
 
 
@@ -224,7 +224,9 @@ def on_config(operation: AclOperation) -> Check:
     return check
 
 
-def visible(operation: AclOperation, kind: AclResourceType, results: str, name: str) -> Hide:
+def hide_unauthorized(
+    operation: AclOperation, kind: AclResourceType, results: str, name: str
+) -> ResponseFilter:
     """Remove the results that the user may not see. `name` is the field that names the resource."""
 
     def hide(caller: Caller, _: object, response: Any) -> None:

@@ -67,7 +67,7 @@ async def _partition_result(
     )
 
 
-async def _delete(partition: Partition, before: int, deadline_s: float) -> Offset:
+async def _delete(partition: Partition, before_offset: int, deadline_s: float) -> Offset:
     """Delete the records before an offset, and return the low watermark.
 
     Raises:
@@ -77,9 +77,11 @@ async def _delete(partition: Partition, before: int, deadline_s: float) -> Offse
     partition.require_leader()
     if "delete" not in partition.config.cleanup_policy:
         raise ApiError(ErrorCode.POLICY_VIOLATION, "the topic's cleanup.policy is not delete")
-    offset = partition.high_watermark if before == TO_HIGH_WATERMARK else Offset(before)
+    offset = (
+        partition.high_watermark if before_offset == TO_HIGH_WATERMARK else Offset(before_offset)
+    )
     if not 0 <= offset <= partition.high_watermark:
-        why = f"offset {before} is beyond the high watermark {partition.high_watermark}"
+        why = f"offset {before_offset} is beyond the high watermark {partition.high_watermark}"
         raise ApiError(ErrorCode.OFFSET_OUT_OF_RANGE, why)
     partition.delete_before(offset)
     try:
@@ -98,7 +100,7 @@ APIS = (
     Api(
         ApiKey.DELETE_RECORDS,
         handle,
-        Rule(each={"topics": on_topic(DELETE)}),
+        Rule(element_checks={"topics": on_topic(DELETE)}),
         is_change=True,
         is_divisible=True,
         elements_at_once=SLOW_ELEMENTS_AT_ONCE,

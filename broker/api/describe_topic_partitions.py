@@ -4,7 +4,7 @@ The response always includes the authorized operations, because the request cann
 """
 
 from broker import records_thread
-from broker.api.authorization import is_authorized, operations
+from broker.api.authorization import authorized_operations, is_authorized
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
 from broker.api.metadata_entries import INTERNAL_TOPICS, TopicEntryBuilder
@@ -24,7 +24,7 @@ from klamm.protocol.messages.describe_topic_partitions import (
 PARTITIONS_MAX = 2_000
 """Limit for one response; Kafka's default of `max.request.partition.size.limit`."""
 
-_AS_METADATA = 13
+_METADATA_VERSION = 13
 """Partitions have the same error codes as in this version of Metadata."""
 
 
@@ -36,9 +36,9 @@ async def handle(
     cursor = request.cursor
     if cursor is not None and cursor.partition_index < 0:
         raise ApiError(ErrorCode.INVALID_REQUEST, "the cursor's partition must not be negative")
-    left = max(1, min(request.response_partition_limit, PARTITIONS_MAX))
+    remaining = max(1, min(request.response_partition_limit, PARTITIONS_MAX))
     response = DescribeTopicPartitionsResponse()
-    builder = TopicEntryBuilder(image, _AS_METADATA, context.listener)
+    builder = TopicEntryBuilder(image, _METADATA_VERSION, context.listener)
     time_slices = services.long_work.time_slices
     for name in await records_thread.run(_names, image, request):
         await time_slices.wait()
@@ -52,10 +52,10 @@ async def handle(
                 response.topics.append(entry)
             continue
         first = cursor.partition_index if cursor and cursor.topic_name == name else 0
-        if left == 0:
+        if remaining == 0:
             response.next_cursor = Cursor(topic_name=name, partition_index=first)
             break
-        page = topic.partitions[first : first + left]
+        page = topic.partitions[first : first + remaining]
         response.topics.append(
             DescribeTopicPartitionsResponseTopic(
                 name=name,
@@ -64,19 +64,21 @@ async def handle(
                 partitions=[_partition(builder, index) for index in page],
             )
         )
-        left -= len(page)
+        remaining -= len(page)
         if first + len(page) < len(topic.partitions):
             next_index = first + len(page)
             response.next_cursor = Cursor(topic_name=name, partition_index=next_index)
             break
-    for found_topic in response.topics:
+    for topic_result in response.topics:
         await time_slices.wait()
         if (
-            found_topic.name is not None
-            and found_topic.error_code != ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            topic_result.name is not None
+            and topic_result.error_code != ErrorCode.TOPIC_AUTHORIZATION_FAILED
         ):
-            found = operations(services, context, AclResourceType.TOPIC, found_topic.name)
-            found_topic.topic_authorized_operations = found
+            operations = authorized_operations(
+                services, context, AclResourceType.TOPIC, topic_result.name
+            )
+            topic_result.topic_authorized_operations = operations
     return response
 
 
@@ -90,9 +92,9 @@ def _partition(
     builder: TopicEntryBuilder, partition: PartitionImage
 ) -> DescribeTopicPartitionsResponsePartition:
     entry = builder.partition(partition)
-    last: tuple[NodeId, ...] = ()
+    last_known_elr: tuple[NodeId, ...] = ()
     if partition.last_known_leader >= 0:
-        last = (partition.last_known_leader,)
+        last_known_elr = (partition.last_known_leader,)
     return DescribeTopicPartitionsResponsePartition(
         error_code=entry.error_code,
         partition_index=entry.partition_index,
@@ -101,7 +103,7 @@ def _partition(
         replica_nodes=entry.replica_nodes,
         isr_nodes=entry.isr_nodes,
         eligible_leader_replicas=list(partition.elr),
-        last_known_elr=list(last),
+        last_known_elr=list(last_known_elr),
         offline_replicas=entry.offline_replicas,
     )
 

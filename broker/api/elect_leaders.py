@@ -3,7 +3,7 @@
 from itertools import groupby
 from operator import itemgetter
 
-from broker.api.changes import change, request_id
+from broker.api.changes import forward_change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
@@ -30,9 +30,11 @@ async def handle(
         for topic_partition in request.topic_partitions or ()
         for number in topic_partition.partitions
     ]
-    wire = _request(request, [(topic, number) for topic, number in partitions if number >= 0])
-    wire.principal = context.principal
-    wire.request_id = request_id(context)
+    controller_request = _request(
+        request, [(topic, number) for topic, number in partitions if number >= 0]
+    )
+    controller_request.principal = context.principal
+    controller_request.request_id = request_id(context)
     unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     results = [
         (topic, PartitionResult(partition_id=number, error_code=unknown))
@@ -40,18 +42,20 @@ async def handle(
         if number < 0  # The controllers' partition numbers are unsigned.
     ]
 
-    async def call(timeout_ms: int) -> pb.ElectLeadersResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.elect_leaders(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.ElectLeadersResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.elect_leaders(controller_request, timeout_ms)
 
-    if wire.all or wire.partitions:
-        response = await change(services, request.timeout_ms, call)
+    if controller_request.all or controller_request.partitions:
+        response = await forward_change(services, request.timeout_ms, send)
         results += ((result.topic, _result(result)) for result in response.results)
     results.sort(key=itemgetter(0))
     return ElectLeadersResponse(
         replica_election_results=[
-            ReplicaElectionResult(topic=topic, partition_result=[result for _, result in of_topic])
-            for topic, of_topic in groupby(results, key=itemgetter(0))
+            ReplicaElectionResult(
+                topic=topic, partition_result=[result for _, result in topic_results]
+            )
+            for topic, topic_results in groupby(results, key=itemgetter(0))
         ]
     )
 

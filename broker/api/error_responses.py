@@ -42,7 +42,7 @@ from klamm.protocol.messages.offset_fetch import (
 )
 from klamm.protocol.results import Results, results_of
 
-IDENTITY = frozenset(
+IDENTITY_FIELDS = frozenset(
     {
         "name",
         "topic",
@@ -67,7 +67,7 @@ IDENTITY = frozenset(
 )
 """The result fields that identify the request element to which a result belongs."""
 
-UNKNOWN = {
+ERROR_DEFAULTS = {
     "base_offset": -1,
     "committed_offset": -1,
     "high_watermark": -1,
@@ -132,10 +132,12 @@ message."""
 
 @cache
 def _factory(api_key: int, version: int) -> ResponseFactory:
-    return _make(message_layout(api_key, version, RESPONSE), {}, results_of(api_key, version))
+    return _build_factory(
+        message_layout(api_key, version, RESPONSE), {}, results_of(api_key, version)
+    )
 
 
-def _make(
+def _build_factory(
     layout: StructLayout, identity: Mapping[str, str], results: Results | None
 ) -> ResponseFactory:
     """`identity` maps each result field to the request field that supplies its value. An empty name
@@ -143,12 +145,12 @@ def _make(
     names = [field.name for field in layout.fields]
     codes = [name for name in names if name.endswith("error_code")]
     messages = [name for name in names if name == "error_message"]
-    unknown = {name: UNKNOWN[name] for name in names if name in UNKNOWN}
+    defaults = {name: ERROR_DEFAULTS[name] for name in names if name in ERROR_DEFAULTS}
     nullable = {field.name for field in layout.fields if field.is_nullable}
-    make_result = results and _make(results.result, _identity(results), results.inner)
+    make_result = results and _build_factory(results.result, _identity(results), results.inner)
 
     def make(element: Any, code: int, message: str | None) -> object:
-        values = dict.fromkeys(codes, code) | dict.fromkeys(messages, message) | unknown
+        values = dict.fromkeys(codes, code) | dict.fromkeys(messages, message) | defaults
         for name, source in identity.items():
             value = getattr(element, source) if source else element
             if value is not None or name in nullable:
@@ -167,7 +169,7 @@ def _make(
 
 def _identity(results: Results) -> Mapping[str, str]:
     """Match the fields by name. If none match, the first field is named differently."""
-    names = [field.name for field in results.result.fields if field.name in IDENTITY]
+    names = [field.name for field in results.result.fields if field.name in IDENTITY_FIELDS]
     request_fields = [field.name for field in results.element.fields] if results.element else [""]
     return {name: name for name in names if name in request_fields} or dict.fromkeys(
         names[:1], request_fields[0]

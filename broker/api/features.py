@@ -4,7 +4,7 @@ The update is atomic. Versions 0 and 1 return a result per feature, so all of th
 same. Source: KIP-584, KIP-778.
 """
 
-from broker.api.changes import change, request_id
+from broker.api.changes import forward_change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
@@ -42,18 +42,20 @@ async def update(
         return UpdateFeaturesResponse()
     # As in Kafka, the last update of a feature counts.
     updates = {feature_update.feature: feature_update for feature_update in request.feature_updates}
-    wire = pb.UpdateFeaturesRequest(
-        updates=[_update(last, context.api_version) for last in updates.values()],
+    controller_request = pb.UpdateFeaturesRequest(
+        updates=[_update(last_update, context.api_version) for last_update in updates.values()],
         validate_only=request.validate_only,
         principal=context.principal,
         request_id=request_id(context),
     )
 
-    async def call(timeout_ms: int) -> pb.UpdateFeaturesResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.update_features(wire, timeout_ms=timeout_ms)
+    async def send(timeout_ms: int) -> pb.UpdateFeaturesResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.update_features(controller_request, timeout_ms=timeout_ms)
 
-    await change(services, request.timeout_ms if request.timeout_ms > 0 else _TIMEOUT_MS, call)
+    await forward_change(
+        services, request.timeout_ms if request.timeout_ms > 0 else _TIMEOUT_MS, send
+    )
     results = [UpdatableFeatureResult(feature=feature) for feature in updates]
     return UpdateFeaturesResponse(results=results)
 

@@ -7,7 +7,7 @@ repeats a large group could produce an enormous response.
 
 from collections.abc import Iterable
 
-from broker.api.authorization import is_authorized, operations
+from broker.api.authorization import authorized_operations, is_authorized
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import (
     DELETE,
@@ -81,7 +81,7 @@ async def list_all(
     """Return the groups that this broker coordinates, and that the client may see."""
     states = {state.lower() for state in request.states_filter}
     types = {type_.lower() for type_ in request.types_filter}
-    sees_all = is_authorized(services, context, DESCRIBE, AclResourceType.CLUSTER)
+    may_describe_all = is_authorized(services, context, DESCRIBE, AclResourceType.CLUSTER)
     entries = [
         entry
         for partition in services.groups.partitions.loaded()
@@ -94,7 +94,7 @@ async def list_all(
         state = group.state
         is_wanted = (not states or state.lower() in states) and (not types or group.kind in types)
         if is_wanted and (
-            sees_all or is_authorized(services, context, DESCRIBE, GROUP, group.group_id)
+            may_describe_all or is_authorized(services, context, DESCRIBE, GROUP, group.group_id)
         ):
             response.groups.append(
                 ListedGroup(
@@ -110,8 +110,11 @@ async def list_all(
 def describe(
     services: BrokerServices, context: RequestContext, request: DescribeGroupsRequest
 ) -> DescribeGroupsResponse:
-    says_missing = context.api_version >= MISSING_GROUP_VERSION
-    groups = [_described(services, group, says_missing) for group in dict.fromkeys(request.groups)]
+    reports_missing = context.api_version >= MISSING_GROUP_VERSION
+    groups = [
+        _describe_classic_group(services, group, reports_missing)
+        for group in dict.fromkeys(request.groups)
+    ]
     if request.include_authorized_operations:
         _add_operations(services, context, groups)
     return DescribeGroupsResponse(groups=groups)
@@ -124,18 +127,22 @@ def _add_operations(
 ) -> None:
     for group in groups:
         if not group.error_code:
-            found = operations(services, context, AclResourceType.GROUP, group.group_id)
-            group.authorized_operations = found
+            operations = authorized_operations(
+                services, context, AclResourceType.GROUP, group.group_id
+            )
+            group.authorized_operations = operations
 
 
-def _described(services: BrokerServices, group_id: str, says_missing: bool) -> DescribedGroup:
+def _describe_classic_group(
+    services: BrokerServices, group_id: str, reports_missing: bool
+) -> DescribedGroup:
     try:
-        group = services.groups.partitions.of(group_id).find(group_id, ClassicGroup)
+        group = services.groups.partitions.for_key(group_id).find(group_id, ClassicGroup)
     except ApiError as error:
         if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
             return DescribedGroup(error_code=error.code, group_id=group_id)
         return DescribedGroup(
-            error_code=error.code if says_missing else ErrorCode.NONE,
+            error_code=error.code if reports_missing else ErrorCode.NONE,
             error_message=error.message,
             group_id=group_id,
             group_state=GroupState.DEAD,
@@ -165,17 +172,17 @@ def describe_consumer_groups(
 ) -> ConsumerGroupDescribeResponse:
     """Describe groups of the consumer protocol (KIP-848)."""
     group_ids = dict.fromkeys(request.group_ids)
-    groups = [_described_consumer_group(services, group_id) for group_id in group_ids]
+    groups = [_describe_consumer_group(services, group_id) for group_id in group_ids]
     if request.include_authorized_operations:
         _add_operations(services, context, groups)
     return ConsumerGroupDescribeResponse(groups=groups)
 
 
-def _described_consumer_group(services: BrokerServices, group_id: str) -> DescribedConsumerGroup:
+def _describe_consumer_group(services: BrokerServices, group_id: str) -> DescribedConsumerGroup:
     try:
         if not group_id:
             raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
-        group = services.groups.partitions.of(group_id).find(group_id, ConsumerGroup)
+        group = services.groups.partitions.for_key(group_id).find(group_id, ConsumerGroup)
     except ApiError as error:
         return DescribedConsumerGroup(
             error_code=error.code, error_message=error.message, group_id=group_id
@@ -187,17 +194,17 @@ def _described_consumer_group(services: BrokerServices, group_id: str) -> Descri
         assignment_epoch=group.assignment_epoch,
         assignor_name=group.assignor,
         members=[
-            _described_consumer(group, member_id, services.image.topics)
+            _describe_consumer(group, member_id, services.image.topics)
             for member_id in group.members
         ],
     )
 
 
-def _described_consumer(
+def _describe_consumer(
     group: ConsumerGroup, member_id: str, topics: TopicsImage
 ) -> DescribedConsumer:
     member = group.members[member_id]
-    current = group.current[member_id]
+    current = group.current_assignments[member_id]
     return DescribedConsumer(
         member_id=member_id,
         instance_id=member.instance_id,
@@ -218,17 +225,17 @@ def describe_share_groups(
 ) -> ShareGroupDescribeResponse:
     """Describe share groups (KIP-932)."""
     group_ids = dict.fromkeys(request.group_ids)
-    groups = [_described_share_group(services, group_id) for group_id in group_ids]
+    groups = [_describe_share_group(services, group_id) for group_id in group_ids]
     if request.include_authorized_operations:
         _add_operations(services, context, groups)
     return ShareGroupDescribeResponse(groups=groups)
 
 
-def _described_share_group(services: BrokerServices, group_id: str) -> DescribedShareGroup:
+def _describe_share_group(services: BrokerServices, group_id: str) -> DescribedShareGroup:
     try:
         if not group_id:
             raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
-        group = services.groups.partitions.of(group_id).find(group_id, ShareGroup)
+        group = services.groups.partitions.for_key(group_id).find(group_id, ShareGroup)
     except ApiError as error:
         return DescribedShareGroup(
             error_code=error.code, error_message=error.message, group_id=group_id
@@ -255,7 +262,7 @@ def _described_share_group(services: BrokerServices, group_id: str) -> Described
                             topic_name=topic.topic_name,
                             partitions=topic.partitions,
                         )
-                        for topic in _named(partitions, topics)
+                        for topic in _with_topic_names(partitions, topics)
                     ]
                 ),
             )
@@ -265,10 +272,10 @@ def _described_share_group(services: BrokerServices, group_id: str) -> Described
 
 
 def _assignment(partitions: Partitions, topics: TopicsImage) -> Assignment:
-    return Assignment(topic_partitions=list(_named(partitions, topics)))
+    return Assignment(topic_partitions=list(_with_topic_names(partitions, topics)))
 
 
-def _named(partitions: Partitions, topics: TopicsImage) -> Iterable[TopicPartitions]:
+def _with_topic_names(partitions: Partitions, topics: TopicsImage) -> Iterable[TopicPartitions]:
     for topic_id, numbers in by_topic(partitions).items():
         topic = topics.by_id.get(TopicId(topic_id))
         if topic is not None:
@@ -281,16 +288,16 @@ async def delete(
     return DeleteGroupsResponse(
         results=[
             DeletableGroupResult(
-                group_id=groups_name, error_code=await _delete(services, context, groups_name)
+                group_id=group_id, error_code=await _delete(services, context, group_id)
             )
-            for groups_name in dict.fromkeys(request.groups_names)
+            for group_id in dict.fromkeys(request.groups_names)
         ]
     )
 
 
 async def _delete(services: BrokerServices, context: RequestContext, group_id: str) -> ErrorCode:
     try:
-        partition = services.groups.partitions.of(group_id)
+        partition = services.groups.partitions.for_key(group_id)
         entry = partition.groups.get(group_id)
         if entry is None or entry.group.members:
             await confirm(services, context, group_id)
@@ -313,8 +320,11 @@ def _hide_members(
         names: set[str] = set()
         for member in group.members:
             names.update(member.subscribed_topic_names)
-            for has in (member.assignment, getattr(member, "target_assignment", None)):
-                names.update(topic.topic_name for topic in (has.topic_partitions if has else ()))
+            for assignment in (member.assignment, getattr(member, "target_assignment", None)):
+                names.update(
+                    topic.topic_name
+                    for topic in (assignment.topic_partitions if assignment else ())
+                )
         if code := next(filter(None, (caller.check(DESCRIBE, TOPIC, name) for name in names)), 0):
             group.error_code = code
             group.members = []
@@ -326,7 +336,7 @@ APIS = (
     Api(
         ApiKey.DESCRIBE_GROUPS,
         describe,
-        Rule(each={"groups": on_name(DESCRIBE, GROUP)}),
+        Rule(element_checks={"groups": on_name(DESCRIBE, GROUP)}),
         is_divisible=True,
         costly_array="groups",
         has_large_responses=True,
@@ -335,7 +345,7 @@ APIS = (
     Api(
         ApiKey.CONSUMER_GROUP_DESCRIBE,
         describe_consumer_groups,
-        Rule(each={"group_ids": on_name(DESCRIBE, GROUP)}, hide=_hide_members),
+        Rule(element_checks={"group_ids": on_name(DESCRIBE, GROUP)}, hide=_hide_members),
         is_divisible=True,
         costly_array="group_ids",
         has_large_responses=True,
@@ -344,7 +354,7 @@ APIS = (
     Api(
         ApiKey.SHARE_GROUP_DESCRIBE,
         describe_share_groups,
-        Rule(each={"group_ids": on_name(DESCRIBE, GROUP)}, hide=_hide_members),
+        Rule(element_checks={"group_ids": on_name(DESCRIBE, GROUP)}, hide=_hide_members),
         is_divisible=True,
         costly_array="group_ids",
         has_large_responses=True,
@@ -353,7 +363,7 @@ APIS = (
     Api(
         ApiKey.DELETE_GROUPS,
         delete,
-        Rule(each={"groups_names": on_name(DELETE, GROUP)}),
+        Rule(element_checks={"groups_names": on_name(DELETE, GROUP)}),
         is_change=True,
         is_divisible=True,
         costly_array="groups_names",

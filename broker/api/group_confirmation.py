@@ -6,24 +6,24 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from broker.api.context import AnyResponse, BrokerServices, Handler, RequestContext
-from broker.coordination.confirmation import FINAL_FOR_GROUPS
+from broker.coordination.confirmation import FINAL_GROUP_ERRORS
 from broker.groups.group_partition import GroupPartition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.results import error_finder
 
 
-def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) -> Handler:
+def with_confirmation(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) -> Handler:
     """Wrap the handler of a request with a `group_id`.
 
     Args:
         handle: It may raise an error for the whole request, or return errors in its response.
-        also_final: Errors that are final for this API, in addition to FINAL_FOR_GROUPS.
+        also_final: Errors that are final for this API, in addition to FINAL_GROUP_ERRORS.
     """
-    final = FINAL_FOR_GROUPS | also_final
+    final_codes = FINAL_GROUP_ERRORS | also_final
 
     def is_final(context: RequestContext, response: AnyResponse) -> bool:
         codes = error_finder(context.api_key, context.api_version)(response)
-        return not final.isdisjoint(codes)
+        return not final_codes.isdisjoint(codes)
 
     def handle_and_confirm(
         services: BrokerServices, context: RequestContext, request: Any
@@ -31,7 +31,7 @@ def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) 
         try:
             response = handle(services, context, request)
         except ApiError as error:
-            if error.code not in final:
+            if error.code not in final_codes:
                 raise
             return _confirm_and_raise(services, context, request.group_id, error)
         if isinstance(response, Future):
@@ -52,7 +52,7 @@ def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) 
         try:
             response = await pending
         except ApiError as error:
-            if error.code in final:
+            if error.code in final_codes:
                 await confirm(services, context, group_id)
             raise
         if is_final(context, response):
@@ -66,9 +66,9 @@ async def confirm(services: BrokerServices, context: RequestContext, group_id: s
     """Confirm that this broker coordinates the group, by committing a record.
 
     Raises:
-        ApiError: As `LedPartitions.of` and `CoordinatedPartition.confirm`.
+        ApiError: As `LedPartitions.for_key` and `CoordinatedPartition.confirm`.
     """
-    partition = services.groups.partitions.of(group_id)
+    partition = services.groups.partitions.for_key(group_id)
     await _once_per_request(context, partition, partition.confirm)
 
 
@@ -82,13 +82,13 @@ async def confirm_read(services: BrokerServices, context: RequestContext, group_
         ApiError: As `confirm`, if there is neither proof.
     """
     replicas = services.replicas
-    partition = services.groups.partitions.of(group_id)
+    partition = services.groups.partitions.for_key(group_id)
 
     async def commit_or_acquire_lease() -> None:
         try:
             await partition.confirm()
         except ApiError:
-            if not (partition.leads and await replicas.acquire_lease()):
+            if not (partition.is_leader and await replicas.acquire_lease()):
                 raise
 
     if partition.partition.has_followers and not replicas.has_lease():

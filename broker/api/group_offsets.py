@@ -23,12 +23,12 @@ from broker.api.declaration import (
     on_field,
     on_topic,
 )
-from broker.api.group_confirmation import confirm_read, confirming
-from broker.coordination.confirmation import NOT_A_MEMBER
+from broker.api.group_confirmation import confirm_read, with_confirmation
+from broker.coordination.confirmation import MEMBERSHIP_ERRORS
 from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition, offsets_bytes
-from broker.groups.group_records import NO_EXPIRY, CommittedOffset, SeenTopic
+from broker.groups.group_records import NO_EXPIRY, CommittedOffset, TopicIdentity
 from broker.groups.offset_topics import PartitionKey
 from broker.groups.share import ShareGroup
 from klamm.common.errors import ApiError, ErrorCode
@@ -69,7 +69,7 @@ NOTHING_COMMITTED = -1
 BATCHED_GROUPS_VERSION = 8
 """The first version in which OffsetFetch can contain several groups (KIP-709)."""
 
-MEMBERS_VERSION = 9
+MEMBER_EPOCH_VERSION = 9
 """The first version in which OffsetCommit supports members of the consumer protocol, and may return
 GROUP_ID_NOT_FOUND."""
 
@@ -77,8 +77,8 @@ TOPIC_IDS_VERSION = 10
 """The first version in which OffsetCommit and OffsetFetch use topic ids instead of names
 (KIP-848)."""
 
-_NO_TOPIC = SeenTopic(TopicId(ZERO_UUID), LOG_START)
-NOTHING = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
+_NO_TOPIC = TopicIdentity(TopicId(ZERO_UUID), LOG_START)
+NO_OFFSET = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 
 PENDING = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 """Stands for an offset that an open transaction may change (KIP-447)."""
@@ -104,12 +104,12 @@ def _commit(
     now_ms = services.clock.wall_ms()
     for topic in request.topics:
         partition_results = []
-        name = name_of(services, topic.topic_id) if by_id else topic.name
-        seen = seen_topic(services, name)
+        name = topic_name_of(services, topic.topic_id) if by_id else topic.name
+        identity = topic_identity(services, name)
         for requested in topic.partitions:
             code = commit_error(services, name, requested)
-            if name is not None and seen is not None and code is ErrorCode.NONE:
-                offset = committed(requested, seen, now_ms, request.retention_time_ms)
+            if name is not None and identity is not None and code is ErrorCode.NONE:
+                offset = to_committed_offset(requested, identity, now_ms, request.retention_time_ms)
                 offsets[name, requested.partition_index] = offset
             partition_results.append(
                 OffsetCommitResponsePartition(
@@ -124,21 +124,23 @@ def _commit(
     response = OffsetCommitResponse(topics=topic_results)
     try:
         epoch = request.generation_id_or_member_epoch
-        is_old = context.api_version < MEMBERS_VERSION
-        partition = check_commit(services, request, epoch, offsets, is_old=is_old)
+        is_classic_version = context.api_version < MEMBER_EPOCH_VERSION
+        partition = check_commit(
+            services, request, epoch, offsets, is_classic_version=is_classic_version
+        )
     except ApiError as error:
         return _with_error(response, error.code)
     if not offsets:
         return response
-    ticket: asyncio.Future[OffsetCommitResponse] = asyncio.get_running_loop().create_future()
+    future: asyncio.Future[OffsetCommitResponse] = asyncio.get_running_loop().create_future()
     partition.commit(
-        request.group_id, offsets, lambda code: resolve(ticket, _with_error(response, code))
+        request.group_id, offsets, lambda code: resolve(future, _with_error(response, code))
     )
-    return ticket
+    return future
 
 
-_commit_for_member = confirming(_commit)
-_commit_for_non_member = confirming(_commit, NOT_A_MEMBER)
+_commit_for_member = with_confirmation(_commit)
+_commit_for_non_member = with_confirmation(_commit, MEMBERSHIP_ERRORS)
 
 
 def _with_error(response: OffsetCommitResponse, code: ErrorCode) -> OffsetCommitResponse:
@@ -157,7 +159,7 @@ def check_commit(
     offsets: Mapping[PartitionKey, CommittedOffset],
     *,
     in_transaction: bool = False,
-    is_old: bool = False,
+    is_classic_version: bool = False,
 ) -> GroupPartition:
     """Returns the partition to commit to. `epoch` and the last arguments are as in
     `Group.check_commit`.
@@ -165,21 +167,23 @@ def check_commit(
     Raises:
         ApiError: The member may not commit.
     """
-    partition = services.groups.partitions.of(request.group_id)
+    partition = services.groups.partitions.for_key(request.group_id)
     entry = partition.groups.get(request.group_id)
     if entry is None:
         if epoch >= 0:
-            code = ErrorCode.ILLEGAL_GENERATION if is_old else ErrorCode.GROUP_ID_NOT_FOUND
+            code = (
+                ErrorCode.ILLEGAL_GENERATION if is_classic_version else ErrorCode.GROUP_ID_NOT_FOUND
+            )
             raise ApiError(code, f"group {request.group_id!r} does not exist")
         entry = GroupEntry(group=ClassicGroup(request.group_id))
     entry.group.check_commit(
         request.member_id,
         request.group_instance_id,
         epoch,
-        partition.time,
+        partition.time_context,
         _with_ids(services, offsets),
         in_transaction=in_transaction,
-        is_old=is_old,
+        is_classic_version=is_classic_version,
     )
     partition.check_topics(entry, offsets, services.image)
     # Until a transaction ends, its offsets are kept beside the ones that they replace.
@@ -205,24 +209,24 @@ def commit_error(
     unknown."""
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_ID
-    image = services.image.topics.named(topic)
-    if image is None or not 0 <= requested.partition_index < len(image.partitions):
+    topic_image = services.image.topics.named(topic)
+    if topic_image is None or not 0 <= requested.partition_index < len(topic_image.partitions):
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     if len(requested.committed_metadata or "") > services.config.offset_metadata_max_bytes:
         return ErrorCode.OFFSET_METADATA_TOO_LARGE
     return ErrorCode.NONE
 
 
-def seen_topic(services: BrokerServices, name: str | None) -> SeenTopic | None:
+def topic_identity(services: BrokerServices, name: str | None) -> TopicIdentity | None:
     """Return the topic that currently has this name, or None."""
     image = services.image
     topic_id = None if name is None else image.topics.by_name.get(name)
-    return None if topic_id is None else SeenTopic(topic_id, image.provenance.offset)
+    return None if topic_id is None else TopicIdentity(topic_id, image.provenance.offset)
 
 
-def committed(
+def to_committed_offset(
     requested: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition,
-    topic: SeenTopic,
+    topic: TopicIdentity,
     now_ms: int,
     retention_ms: int = NO_EXPIRY,
 ) -> CommittedOffset:
@@ -275,16 +279,18 @@ def _fetch(
         by_id = context.api_version >= TOPIC_IDS_VERSION
         return OffsetFetchResponse(
             groups=[
-                _fetched_group(services, group, by_id, request.require_stable)
+                _fetch_group(services, group, by_id, request.require_stable)
                 for group in {group.group_id: group for group in request.groups}.values()
             ]
         )
-    wanted = (
+    requested_partitions = (
         None
         if request.topics is None
         else [(topic.name, topic.partition_indexes) for topic in request.topics]
     )
-    found = _offsets(services, request.group_id, wanted, request.require_stable)
+    offsets_by_topic = _offsets(
+        services, request.group_id, requested_partitions, request.require_stable
+    )
     return OffsetFetchResponse(
         topics=[
             OffsetFetchResponseTopic(
@@ -295,54 +301,54 @@ def _fetch(
                         committed_offset=offset.offset,
                         committed_leader_epoch=offset.leader_epoch,
                         metadata=offset.metadata,
-                        error_code=_unstable(offset),
+                        error_code=_error_code_of(offset),
                     )
                     for index, offset in offsets
                 ],
             )
-            for name, offsets in found.items()
+            for name, offsets in offsets_by_topic.items()
         ]
     )
 
 
-def _fetched_group(
-    services: BrokerServices, request: OffsetFetchRequestGroup, by_id: bool, is_stable: bool
+def _fetch_group(
+    services: BrokerServices, request: OffsetFetchRequestGroup, by_id: bool, require_stable: bool
 ) -> OffsetFetchResponseGroup:
     topic_ids = services.image.topics.by_name
     unknown: list[OffsetFetchResponseTopics] = []
-    wanted: list[tuple[str, Sequence[int]]] = []
+    requested_partitions: list[tuple[str, Sequence[int]]] = []
     for topic in request.topics or ():
-        name = name_of(services, topic.topic_id) if by_id else topic.name
+        name = topic_name_of(services, topic.topic_id) if by_id else topic.name
         if name is None:
             unknown.append(_unknown_topic(topic.topic_id, topic.partition_indexes))
         else:
-            wanted.append((name, topic.partition_indexes))
+            requested_partitions.append((name, topic.partition_indexes))
     try:
         _check_member(services, request)
-        requested = None if request.topics is None else wanted
-        found = _offsets(services, request.group_id, requested, is_stable)
+        requested = None if request.topics is None else requested_partitions
+        offsets_by_topic = _offsets(services, request.group_id, requested, require_stable)
     except ApiError as error:
         return OffsetFetchResponseGroup(group_id=request.group_id, error_code=error.code)
     if by_id:
-        found = {
-            name: [(index, _of_topic(offset, topic_ids[name])) for index, offset in offsets]
-            for name, offsets in found.items()
+        offsets_by_topic = {
+            name: [(index, _offset_for_topic(offset, topic_ids[name])) for index, offset in offsets]
+            for name, offsets in offsets_by_topic.items()
             if name in topic_ids
         }
     return OffsetFetchResponseGroup(
-        group_id=request.group_id, topics=[*_fetched_topics(found, topic_ids), *unknown]
+        group_id=request.group_id, topics=[*_topic_results(offsets_by_topic, topic_ids), *unknown]
     )
 
 
-def _of_topic(offset: CommittedOffset, topic_id: TopicId) -> CommittedOffset:
+def _offset_for_topic(offset: CommittedOffset, topic_id: TopicId) -> CommittedOffset:
     """Return the offset, unless it belongs to a later topic with the same name."""
-    return offset if offset is PENDING or offset.topic.topic_id == topic_id else NOTHING
+    return offset if offset is PENDING or offset.topic.topic_id == topic_id else NO_OFFSET
 
 
-def _fetched_topics(
-    found: Mapping[str, list[tuple[int, CommittedOffset]]], ids: Mapping[str, TopicId]
+def _topic_results(
+    offsets_by_topic: Mapping[str, list[tuple[int, CommittedOffset]]], ids: Mapping[str, TopicId]
 ) -> Iterable[OffsetFetchResponseTopics]:
-    for name, offsets in found.items():
+    for name, offsets in offsets_by_topic.items():
         topic_result = OffsetFetchResponseTopics(
             name=name,
             partitions=[
@@ -351,7 +357,7 @@ def _fetched_topics(
                     committed_offset=offset.offset,
                     committed_leader_epoch=offset.leader_epoch,
                     metadata=offset.metadata,
-                    error_code=_unstable(offset),
+                    error_code=_error_code_of(offset),
                 )
                 for index, offset in offsets
             ],
@@ -361,7 +367,7 @@ def _fetched_topics(
         yield topic_result
 
 
-def _unstable(offset: CommittedOffset) -> ErrorCode:
+def _error_code_of(offset: CommittedOffset) -> ErrorCode:
     return ErrorCode.UNSTABLE_OFFSET_COMMIT if offset is PENDING else ErrorCode.NONE
 
 
@@ -388,38 +394,51 @@ def _check_member(services: BrokerServices, request: OffsetFetchRequestGroup) ->
     """
     if request.member_id is None and request.member_epoch < 0:
         return
-    partition = services.groups.partitions.of(request.group_id)
+    partition = services.groups.partitions.for_key(request.group_id)
     if (entry := partition.groups.get(request.group_id)) is not None:
         entry.group.check_fetch(request.member_id or "", request.member_epoch)
 
 
-def name_of(services: BrokerServices, topic_id: UUID) -> str | None:
+def topic_name_of(services: BrokerServices, topic_id: UUID) -> str | None:
     topic = services.image.topics.by_id.get(TopicId(topic_id))
     return None if topic is None else topic.name
 
 
 def _offsets(
-    services: BrokerServices, group_id: str, wanted: RequestedPartitions, is_stable: bool
+    services: BrokerServices,
+    group_id: str,
+    requested_partitions: RequestedPartitions,
+    require_stable: bool,
 ) -> dict[str, list[tuple[int, CommittedOffset]]]:
-    """Return committed offsets by topic. With `is_stable`, an offset that an open transaction may
-    change is returned as PENDING.
+    """Return committed offsets by topic. With `require_stable`, an offset that an open transaction
+    may change is returned as PENDING.
 
     Raises:
         ApiError: This broker does not coordinate the group.
     """
-    partition = services.groups.partitions.of(group_id)
-    keys = None if wanted is None else [(name, at) for name, indexes in wanted for at in indexes]
+    partition = services.groups.partitions.for_key(group_id)
+    keys = (
+        None
+        if requested_partitions is None
+        else [
+            (name, partition_index)
+            for name, indexes in requested_partitions
+            for partition_index in indexes
+        ]
+    )
     offsets = partition.valid_offsets(group_id, services.image, keys)
-    if is_stable:
-        offsets |= dict.fromkeys(partition.unstable(group_id, services.image), PENDING)
-    found: dict[str, list[tuple[int, CommittedOffset]]] = {}
-    if wanted is None:
+    if require_stable:
+        offsets |= dict.fromkeys(partition.unstable_partitions(group_id, services.image), PENDING)
+    offsets_by_topic: dict[str, list[tuple[int, CommittedOffset]]] = {}
+    if requested_partitions is None:
         for (name, index), offset in sorted(offsets.items()):
-            found.setdefault(name, []).append((index, offset))
-        return found
-    for name, indexes in wanted:
-        found[name] = [(index, offsets.get((name, index), NOTHING)) for index in indexes]
-    return found
+            offsets_by_topic.setdefault(name, []).append((index, offset))
+        return offsets_by_topic
+    for name, indexes in requested_partitions:
+        offsets_by_topic[name] = [
+            (index, offsets.get((name, index), NO_OFFSET)) for index in indexes
+        ]
+    return offsets_by_topic
 
 
 async def delete_offsets(
@@ -431,7 +450,7 @@ async def delete_offsets(
     try:
         if not request.group_id:
             raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
-        partition = services.groups.partitions.of(request.group_id)
+        partition = services.groups.partitions.for_key(request.group_id)
         entry = partition.groups.get(request.group_id)
         if entry is None or isinstance(entry.group, ShareGroup):
             raise ApiError(
@@ -439,11 +458,13 @@ async def delete_offsets(
             )
         subscribed = entry.group.subscribed_among({topic.name for topic in request.topics})
         for topic in request.topics:
-            image = services.image.topics.named(topic.name)
+            topic_image = services.image.topics.named(topic.name)
             topic_result = OffsetDeleteResponseTopic(name=topic.name)
             for requested in topic.partitions:
                 result = OffsetDeleteResponsePartition(partition_index=requested.partition_index)
-                if image is None or not 0 <= result.partition_index < len(image.partitions):
+                if topic_image is None or not 0 <= result.partition_index < len(
+                    topic_image.partitions
+                ):
                     result.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 elif topic.name in subscribed:
                     result.error_code = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
@@ -488,7 +509,7 @@ APIS = (
     Api(
         ApiKey.OFFSET_COMMIT,
         commit,
-        Rule(on_field(READ, GROUP, "group_id"), each={"topics": on_topic(READ)}),
+        Rule(on_field(READ, GROUP, "group_id"), element_checks={"topics": on_topic(READ)}),
         is_change=True,
         is_divisible=True,
         role=Role.GROUP_COORDINATOR,
@@ -504,8 +525,8 @@ APIS = (
     ),
     Api(
         ApiKey.OFFSET_DELETE,
-        confirming(delete_offsets),
-        Rule(on_field(DELETE, GROUP, "group_id"), each={"topics": on_topic(READ)}),
+        with_confirmation(delete_offsets),
+        Rule(on_field(DELETE, GROUP, "group_id"), element_checks={"topics": on_topic(READ)}),
         is_change=True,
         is_divisible=True,
         role=Role.GROUP_COORDINATOR,

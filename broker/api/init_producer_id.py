@@ -32,38 +32,42 @@ async def handle(
     services: BrokerServices, context: RequestContext, request: InitProducerIdRequest
 ) -> InitProducerIdResponse:
     if request.transactional_id is not None:
-        return await _transactional(services, context, request, request.transactional_id)
+        return await _init_transactional(services, context, request, request.transactional_id)
     # As in Kafka, always return a new id with epoch 0, because nothing proves that the producer
     # owned the old id.
     try:
         producer_id = await services.producer_ids.next_id(WAIT_MS)
     except KlammError:
         # Clients retry this error in every version.
-        return _refused(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
+        return _error_response(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
     return InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
 
 
-async def _transactional(
+async def _init_transactional(
     services: BrokerServices,
     context: RequestContext,
     request: InitProducerIdRequest,
     transactional_id: str,
 ) -> InitProducerIdResponse:
-    had = ProducerEpoch(request.producer_id, request.producer_epoch)
-    if not transactional_id or (had != NO_PRODUCER and -1 in had):
-        return _refused(ErrorCode.INVALID_REQUEST)
+    expected = ProducerEpoch(request.producer_id, request.producer_epoch)
+    if not transactional_id or (expected != NO_PRODUCER and -1 in expected):
+        return _error_response(ErrorCode.INVALID_REQUEST)
     try:
         producer = await services.transactions.coordinator.init_producer_id(
-            transactional_id, None if had == NO_PRODUCER else had, request.transaction_timeout_ms
+            transactional_id,
+            None if expected == NO_PRODUCER else expected,
+            request.transaction_timeout_ms,
         )
     except ApiError as error:
         is_fenced = error.code is ErrorCode.PRODUCER_FENCED
-        is_unknown = is_fenced and context.api_version < FENCED_VERSION
-        return _refused(ErrorCode.INVALID_PRODUCER_EPOCH if is_unknown else error.code)
+        needs_legacy_code = is_fenced and context.api_version < FENCED_VERSION
+        return _error_response(
+            ErrorCode.INVALID_PRODUCER_EPOCH if needs_legacy_code else error.code
+        )
     return InitProducerIdResponse(producer_id=producer.producer_id, producer_epoch=producer.epoch)
 
 
-def _refused(code: ErrorCode) -> InitProducerIdResponse:
+def _error_response(code: ErrorCode) -> InitProducerIdResponse:
     return InitProducerIdResponse(error_code=code, producer_epoch=-1)
 
 

@@ -21,13 +21,13 @@ class LeaderHints:
     """Collects the leaders that one response names, with their endpoints for the client's
     listener."""
 
-    def __init__(self, image: MetadataImage, listener: str, me: NodeId) -> None:
-        """`me` is this broker. It is never returned, because the response says that it is not the
-        leader."""
-        self._me = me
+    def __init__(self, image: MetadataImage, listener: str, node_id: NodeId) -> None:
+        """`node_id` is this broker. It is never returned, because the response says that it is not
+        the leader."""
+        self._node_id = node_id
         self._image = image
         self._listener = listener
-        self.named: dict[NodeId, None] = {}
+        self.leader_ids: dict[NodeId, None] = {}
         """The leaders so far, in order."""
 
     def leader_of(self, topic: str, index: int) -> tuple[NodeId, Epoch]:
@@ -35,17 +35,19 @@ class LeaderHints:
         topic_image = self._image.topics.named(topic)
         if topic_image is None or not 0 <= index < len(topic_image.partitions):
             return NO_NODE, NO_EPOCH
-        image = topic_image.partitions[index]
-        if image.leader in (self._me, NO_NODE):
+        partition = topic_image.partitions[index]
+        if partition.leader in (self._node_id, NO_NODE):
             return NO_NODE, NO_EPOCH
-        self.named[image.leader] = None
-        return image.leader, image.leader_epoch
+        self.leader_ids[partition.leader] = None
+        return partition.leader, partition.leader_epoch
 
     def endpoints(self) -> list[LeaderEndpoint]:
-        found = []
-        for id_ in self.named:
-            broker = self._image.brokers.get(id_)
+        endpoints = []
+        for leader_id in self.leader_ids:
+            broker = self._image.brokers.get(leader_id)
             endpoint = broker and broker.endpoint(self._listener)
             if broker and endpoint:
-                found.append(LeaderEndpoint(id_, endpoint.host, endpoint.port, broker.rack))
-        return found
+                endpoints.append(
+                    LeaderEndpoint(leader_id, endpoint.host, endpoint.port, broker.rack)
+                )
+        return endpoints

@@ -44,7 +44,7 @@ async def alter_replica_log_dirs(
     results = []
     for directory in request.dirs:
         await time_slices.wait()
-        is_own = _is_own(services, directory.path)
+        is_own = _is_own_log_dir(services, directory.path)
         for topic in directory.topics:
             await time_slices.wait()
             result = AlterReplicaLogDirTopicResult(topic_name=topic.name)
@@ -60,7 +60,7 @@ async def alter_replica_log_dirs(
     return AlterReplicaLogDirsResponse(results=results)
 
 
-def _is_own(services: BrokerServices, path: str) -> bool:
+def _is_own_log_dir(services: BrokerServices, path: str) -> bool:
     return Path(path).absolute() == Path(services.config.log_dirs[0]).absolute()
 
 
@@ -77,14 +77,14 @@ def describe_log_dirs(
     services: BrokerServices, context: RequestContext, request: DescribeLogDirsRequest
 ) -> DescribeLogDirsResponse:
     """Return the sizes of partitions, and of the disk (KIP-113, KIP-827)."""
-    wanted = None
+    requested = None
     if request.topics is not None:
-        wanted = {(topic.topic, index) for topic in request.topics for index in topic.partitions}
+        requested = {(topic.topic, index) for topic in request.topics for index in topic.partitions}
     topics: dict[str, list[DescribeLogDirsPartition]] = {}
     for partition in services.replicas:
         name = partition.name
-        if partition.is_usable and (wanted is None or (name.topic, name.partition) in wanted):
-            topics.setdefault(name.topic, []).append(_sized(partition))
+        if partition.is_usable and (requested is None or (name.topic, name.partition) in requested):
+            topics.setdefault(name.topic, []).append(_describe_partition(partition))
     usable_bytes, total_bytes = services.replicas.disk_space()
     topic_results = [
         DescribeLogDirsTopic(name=name, partitions=topics[name]) for name in sorted(topics)
@@ -98,12 +98,12 @@ def describe_log_dirs(
     return DescribeLogDirsResponse(results=[result])
 
 
-def _sized(partition: Partition) -> DescribeLogDirsPartition:
-    behind = max(0, partition.high_watermark - partition.log.end_offset)
+def _describe_partition(partition: Partition) -> DescribeLogDirsPartition:
+    offset_lag = max(0, partition.high_watermark - partition.log.end_offset)
     return DescribeLogDirsPartition(
         partition_index=partition.name.partition,
         partition_size=partition.log.size_bytes,
-        offset_lag=behind,
+        offset_lag=offset_lag,
     )
 
 
@@ -139,11 +139,11 @@ async def _producers(services: BrokerServices, topic: str, index: int) -> Partit
         return result
     result.error_code = ErrorCode.NONE
     # Use a thread, because a partition can have a hundred thousand producers.
-    result.active_producers = await records_thread.run(_active, partition.producers.table)
+    result.active_producers = await records_thread.run(_producer_states, partition.producers.table)
     return result
 
 
-def _active(producers: Producers) -> list[ProducerState]:
+def _producer_states(producers: Producers) -> list[ProducerState]:
     return [
         ProducerState(
             producer_id=producer_id,
@@ -168,7 +168,7 @@ APIS = (
     Api(
         ApiKey.DESCRIBE_PRODUCERS,
         describe_producers,
-        Rule(each={"topics": on_topic(READ)}),
+        Rule(element_checks={"topics": on_topic(READ)}),
         is_divisible=True,
         merges_repetitions=True,
         has_large_responses=True,

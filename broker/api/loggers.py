@@ -17,15 +17,15 @@ BROKER_LOGGER = 8
 _OPERATIONS = ("SET", "DELETE", "APPEND", "SUBTRACT")
 
 
-def described(keys: Iterable[str] | None) -> Entries:
+def describe(keys: Iterable[str] | None) -> Entries:
     """The effective level of each logger, or of those in `keys`."""
-    known = levels()
+    current_levels = levels()
     return [
         DescribeConfigsResourceResult(
-            name=name, value=known[name], config_source=Source.BROKER_LOGGER
+            name=name, value=current_levels[name], config_source=Source.BROKER_LOGGER
         )
-        for name in (known if keys is None else keys)
-        if name in known
+        for name in (current_levels if keys is None else keys)
+        if name in current_levels
     ]
 
 
@@ -35,9 +35,9 @@ def alter(configs: list[AlterableConfig], *, validate_only: bool) -> None:
     Raises:
         ApiError: One of the changes is invalid, so none was made.
     """
-    known = levels()
+    current_levels = levels()
     for config in configs:
-        _check(config, known)
+        _check_change(config, current_levels)
     for config in () if validate_only else configs:
         set_level(config.name, None if _operation(config) == "DELETE" else config.value)
 
@@ -47,17 +47,17 @@ def _operation(config: AlterableConfig) -> str:
     return _OPERATIONS[number] if 0 <= number < len(_OPERATIONS) else f"Unknown type {number}"
 
 
-def _check(config: AlterableConfig, known: Iterable[str]) -> None:
+def _check_change(config: AlterableConfig, current_levels: Iterable[str]) -> None:
     name = config.name
     operation = _operation(config)
     if operation not in ("SET", "DELETE"):
-        what = f"{operation} operation is not allowed for the BROKER_LOGGER resource"
-        raise ApiError(ErrorCode.INVALID_REQUEST, what)
-    if name not in known:
+        why = f"{operation} operation is not allowed for the BROKER_LOGGER resource"
+        raise ApiError(ErrorCode.INVALID_REQUEST, why)
+    if name not in current_levels:
         raise ApiError(ErrorCode.INVALID_CONFIG, f"Logger {name} does not exist!")
     if operation == "DELETE" and name == ROOT:
-        what = "Removing the log level of the root logger is not allowed"
-        raise ApiError(ErrorCode.INVALID_REQUEST, what)
+        why = "Removing the log level of the root logger is not allowed"
+        raise ApiError(ErrorCode.INVALID_REQUEST, why)
     if operation == "SET" and config.value not in LEVELS:
         raise ApiError(
             ErrorCode.INVALID_CONFIG,

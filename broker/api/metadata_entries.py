@@ -16,14 +16,15 @@ _NO_LISTENER_ERROR_VERSION = 6
 
 
 def brokers_of(
-    image: MetadataImage, listener: str, also: tuple[NodeId, ...] = ()
+    image: MetadataImage, listener: str, included_fenced: tuple[NodeId, ...] = ()
 ) -> list[MetadataResponseBroker]:
-    """Brokers that are not fenced, and those in `also`, with their endpoints for `listener`."""
+    """Brokers that are not fenced, and those in `included_fenced`, with their endpoints for
+    `listener`."""
     brokers = []
     for _, broker in sorted(image.brokers.items()):
         endpoint = broker.endpoint(listener)
-        serves = not broker.fenced or broker.broker_id in also
-        if serves and endpoint is not None:
+        is_listed = not broker.fenced or broker.broker_id in included_fenced
+        if is_listed and endpoint is not None:
             brokers.append(
                 MetadataResponseBroker(
                     node_id=broker.broker_id,

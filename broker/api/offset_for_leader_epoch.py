@@ -62,7 +62,7 @@ APIS = (
     Api(
         ApiKey.OFFSET_FOR_LEADER_EPOCH,
         handle,
-        Rule(each={"topics": _may_read}),
+        Rule(element_checks={"topics": _may_read}),
         is_divisible=True,
         role=Role.LEADER,
     ),

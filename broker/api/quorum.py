@@ -4,7 +4,7 @@ These are DescribeQuorum (key 55), UnregisterBroker (64), AddRaftVoter (80) and 
 (81).
 """
 
-from broker.api.changes import change, request_id
+from broker.api.changes import forward_change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from broker.api.error_responses import code_of
@@ -49,7 +49,7 @@ async def describe_quorum(
         for partition in topic.partitions
     ]
     if requested != [(METADATA_TOPIC, 0)]:
-        return DescribeQuorumResponse(topics=list(map(_without_quorum, request.topics)))
+        return DescribeQuorumResponse(topics=list(map(_unknown_topic_result, request.topics)))
     try:
         quorum = await services.controllers.describe_quorum_by_leader()
     except KlammError as error:
@@ -57,7 +57,7 @@ async def describe_quorum(
     return kafka_quorum.describe_response(quorum)
 
 
-def _without_quorum(topic: RequestTopicData) -> TopicData:
+def _unknown_topic_result(topic: RequestTopicData) -> TopicData:
     code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     partitions = [
         PartitionData(partition_index=partition.partition_index, error_code=code)
@@ -70,15 +70,15 @@ async def unregister_broker(
     services: BrokerServices, context: RequestContext, request: UnregisterBrokerRequest
 ) -> UnregisterBrokerResponse:
     """Unregister a broker, and wait until this broker's image does not include it any more."""
-    wire = pb.UnregisterBrokerRequest(
+    controller_request = pb.UnregisterBrokerRequest(
         broker_id=request.broker_id, principal=context.principal, request_id=request_id(context)
     )
 
-    async def call(timeout_ms: int) -> pb.UnregisterBrokerResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.unregister_broker(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.UnregisterBrokerResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.unregister_broker(controller_request, timeout_ms)
 
-    await change(services, TIMEOUT_MS, call)
+    await forward_change(services, TIMEOUT_MS, send)
     return UnregisterBrokerResponse()
 
 
@@ -86,9 +86,9 @@ async def add_raft_voter(
     services: BrokerServices, context: RequestContext, request: AddRaftVoterRequest
 ) -> AddRaftVoterResponse:
     """Make a controller a voter (KIP-853)."""
-    wire = kafka_quorum.add_request(request)
+    controller_request = kafka_quorum.add_request(request)
     timeout_ms = request.timeout_ms or TIMEOUT_MS
-    await _change_voters(services, request.cluster_id, timeout_ms, wire)
+    await _change_voters(services, request.cluster_id, timeout_ms, controller_request)
     return AddRaftVoterResponse()
 
 
@@ -96,22 +96,25 @@ async def remove_raft_voter(
     services: BrokerServices, context: RequestContext, request: RemoveRaftVoterRequest
 ) -> RemoveRaftVoterResponse:
     """Demote a voter to an observer (KIP-853)."""
-    wire = kafka_quorum.remove_request(request)
-    await _change_voters(services, request.cluster_id, TIMEOUT_MS, wire)
+    controller_request = kafka_quorum.remove_request(request)
+    await _change_voters(services, request.cluster_id, TIMEOUT_MS, controller_request)
     return RemoveRaftVoterResponse()
 
 
 async def _change_voters(
-    services: BrokerServices, cluster_id: str | None, timeout_ms: int, wire: pb.ChangeVotersRequest
+    services: BrokerServices,
+    cluster_id: str | None,
+    timeout_ms: int,
+    controller_request: pb.ChangeVotersRequest,
 ) -> None:
     if cluster_id not in (None, services.cluster_id):
         raise ApiError(ErrorCode.INCONSISTENT_CLUSTER_ID, "The request is for another cluster")
 
-    async def call(timeout_ms: int) -> pb.ChangeVotersResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.change_voters(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.ChangeVotersResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.change_voters(controller_request, timeout_ms)
 
-    await change(services, timeout_ms, call)
+    await forward_change(services, timeout_ms, send)
 
 
 APIS = (

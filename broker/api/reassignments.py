@@ -7,7 +7,7 @@ KIP-455.
 from collections.abc import Iterable
 
 from broker import collisions
-from broker.api.changes import change, request_id
+from broker.api.changes import forward_change, request_id
 from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
 from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
@@ -32,15 +32,17 @@ async def alter(
     services: BrokerServices, context: RequestContext, request: AlterPartitionReassignmentsRequest
 ) -> AlterPartitionReassignmentsResponse:
     """Change reassignments, and wait until this broker's image includes them."""
-    wire = _request(request)
-    wire.principal = context.principal
-    wire.request_id = request_id(context)
+    controller_request = _request(request)
+    controller_request.principal = context.principal
+    controller_request.request_id = request_id(context)
 
-    async def call(timeout_ms: int) -> pb.AlterPartitionReassignmentsResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.alter_partition_reassignments(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.AlterPartitionReassignmentsResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.alter_partition_reassignments(
+            controller_request, timeout_ms
+        )
 
-    response = await change(services, request.timeout_ms, call)
+    response = await forward_change(services, request.timeout_ms, send)
     results = (
         ReassignablePartitionResponse(
             partition_index=result.partition,
@@ -61,19 +63,19 @@ async def alter(
 
 
 def _request(request: AlterPartitionReassignmentsRequest) -> pb.AlterPartitionReassignmentsRequest:
-    wire = pb.AlterPartitionReassignmentsRequest(
+    controller_request = pb.AlterPartitionReassignmentsRequest(
         keep_replication_factor=not request.allow_replication_factor_change
     )
     for topic in request.topics:
         for partition in topic.partitions:
-            reassignment = wire.partitions.add(
+            reassignment = controller_request.partitions.add(
                 topic=topic.name, partition=partition.partition_index
             )
             if partition.replicas is not None:
                 reassignment.replicas.CopyFrom(
                     records_pb2.BrokerList(broker_ids=partition.replicas)
                 )
-    return wire
+    return controller_request
 
 
 def list_all(
@@ -81,9 +83,9 @@ def list_all(
 ) -> ListPartitionReassignmentsResponse:
     """Return the ongoing reassignments of the requested partitions, or of all."""
     topics = image.topics
-    found: list[OngoingTopicReassignment] = []
+    reassignments: list[OngoingTopicReassignment] = []
     if request.topics is None:
-        found += (_ongoing(topic, topic.partitions) for topic in topics)
+        reassignments += (_ongoing(topic, topic.partitions) for topic in topics)
     for requested in request.topics or ():
         topic = topics.named(requested.name)
         if topic is not None:
@@ -93,8 +95,10 @@ def list_all(
                 for partition_index in collisions.distinct(requested.partition_indexes)
                 if 0 <= partition_index < count
             )
-            found.append(_ongoing(topic, (topic.partitions[number] for number in numbers)))
-    return ListPartitionReassignmentsResponse(topics=[topic for topic in found if topic.partitions])
+            reassignments.append(_ongoing(topic, (topic.partitions[number] for number in numbers)))
+    return ListPartitionReassignmentsResponse(
+        topics=[topic for topic in reassignments if topic.partitions]
+    )
 
 
 def _ongoing(topic: TopicImage, partitions: Iterable[PartitionImage]) -> OngoingTopicReassignment:

@@ -7,7 +7,7 @@ the SCRAM keys from it, and only those keys are stored.
 from collections import Counter
 from collections.abc import Iterable
 
-from broker.api.changes import change, request_id
+from broker.api.changes import forward_change, request_id
 from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from klamm.common.errors import API_MESSAGE_CHARACTERS_MAX, ErrorCode
@@ -33,10 +33,12 @@ from klamm.v1 import records_pb2
 ALTER_TIMEOUT_MS = 30_000
 """The request has no timeout; this is Kafka's default `request.timeout.ms`."""
 
-_KNOWN = frozenset(map(int, ScramMechanism))
-_DUPLICATE = "Cannot describe SCRAM credentials for the same user twice in a single request"
-_TWICE = "A user credential cannot be altered twice in the same request"
-_MISSING = "Attempt to describe a user credential that does not exist"
+_KNOWN_MECHANISMS = frozenset(map(int, ScramMechanism))
+_DESCRIBED_TWICE_MESSAGE = (
+    "Cannot describe SCRAM credentials for the same user twice in a single request"
+)
+_ALTERED_TWICE_MESSAGE = "A user credential cannot be altered twice in the same request"
+_NOT_FOUND_MESSAGE = "Attempt to describe a user credential that does not exist"
 
 
 def describe(
@@ -49,33 +51,35 @@ def describe(
         by_user.setdefault(user, []).append(info)
     requested = Counter(user.name for user in request.users or ()) or Counter(by_user.keys())
     results = []
-    for user, times in requested.items():
+    for user, count in requested.items():
         result = DescribeUserScramCredentialsResult(user=user)
-        if times > 1:
+        if count > 1:
             result.error_code = ErrorCode.DUPLICATE_RESOURCE
-            result.error_message = f"{_DUPLICATE}: {user}"[:API_MESSAGE_CHARACTERS_MAX]
+            result.error_message = f"{_DESCRIBED_TWICE_MESSAGE}: {user}"[
+                :API_MESSAGE_CHARACTERS_MAX
+            ]
         elif user not in by_user:
             result.error_code = ErrorCode.RESOURCE_NOT_FOUND
-            result.error_message = f"{_MISSING}: {user}"[:API_MESSAGE_CHARACTERS_MAX]
+            result.error_message = f"{_NOT_FOUND_MESSAGE}: {user}"[:API_MESSAGE_CHARACTERS_MAX]
         else:
             result.credential_infos = by_user[user]
         results.append(result)
     return DescribeUserScramCredentialsResponse(results=results)
 
 
-def _refusals(altered: Iterable[tuple[str, int]]) -> dict[str, tuple[ErrorCode, str]]:
+def _validation_errors(altered: Iterable[tuple[str, int]]) -> dict[str, tuple[ErrorCode, str]]:
     """Return each user's first error among these users and mechanisms, with Kafka's message."""
-    refused: dict[str, tuple[ErrorCode, str]] = {}
-    seen = set()
+    errors: dict[str, tuple[ErrorCode, str]] = {}
+    seen_users = set()
     for name, mechanism in altered:
-        if name in seen:
-            refused.setdefault(name, (ErrorCode.DUPLICATE_RESOURCE, _TWICE))
+        if name in seen_users:
+            errors.setdefault(name, (ErrorCode.DUPLICATE_RESOURCE, _ALTERED_TWICE_MESSAGE))
         elif not name:
-            refused[name] = ErrorCode.UNACCEPTABLE_CREDENTIAL, "Username must not be empty"
-        elif mechanism not in _KNOWN:
-            refused[name] = ErrorCode.UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"
-        seen.add(name)
-    return refused
+            errors[name] = ErrorCode.UNACCEPTABLE_CREDENTIAL, "Username must not be empty"
+        elif mechanism not in _KNOWN_MECHANISMS:
+            errors[name] = ErrorCode.UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"
+        seen_users.add(name)
+    return errors
 
 
 async def alter(
@@ -85,40 +89,42 @@ async def alter(
     different mechanisms."""
     altered = [(deletion.name, deletion.mechanism) for deletion in request.deletions]
     altered += [(upsertion.name, upsertion.mechanism) for upsertion in request.upsertions]
-    refused = _refusals(altered)
+    errors = _validation_errors(altered)
     credentials = [
         records_pb2.UserScramCredentialRecord(user=deletion.name, mechanism=deletion.mechanism)
         for deletion in request.deletions
-        if deletion.name not in refused
+        if deletion.name not in errors
     ]
     for upsertion in request.upsertions:
-        if upsertion.name in refused:
+        if upsertion.name in errors:
             continue
         mechanism = ScramMechanism(upsertion.mechanism)
-        salted = bytes(upsertion.salted_password)
-        kept = scram.credential(
-            mechanism, salted, bytes(upsertion.salt), max(0, upsertion.iterations)
+        salted_password = bytes(upsertion.salted_password)
+        credential = scram.credential(
+            mechanism, salted_password, bytes(upsertion.salt), max(0, upsertion.iterations)
         )
         credentials.append(
             records_pb2.UserScramCredentialRecord(
                 user=upsertion.name,
                 mechanism=upsertion.mechanism,
-                salt=kept.salt,
-                stored_key=kept.stored_key,
-                server_key=kept.server_key,
+                salt=credential.salt,
+                stored_key=credential.stored_key,
+                server_key=credential.server_key,
                 # 0 would delete the credential; 1 is refused as too low.
-                iterations=kept.iterations or 1,
+                iterations=credential.iterations or 1,
             )
         )
-    wire = pb.AlterUserScramCredentialsRequest(
+    controller_request = pb.AlterUserScramCredentialsRequest(
         credentials=credentials, principal=context.principal, request_id=request_id(context)
     )
 
-    async def call(timeout_ms: int) -> pb.AlterUserScramCredentialsResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.alter_user_scram_credentials(wire, timeout_ms=timeout_ms)
+    async def send(timeout_ms: int) -> pb.AlterUserScramCredentialsResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.alter_user_scram_credentials(
+            controller_request, timeout_ms=timeout_ms
+        )
 
-    response = await change(services, ALTER_TIMEOUT_MS, call)
+    response = await forward_change(services, ALTER_TIMEOUT_MS, send)
     results = [
         AlterUserScramCredentialsResult(
             user=user.user, error_code=user.error_code, error_message=user.error_message or None
@@ -127,7 +133,7 @@ async def alter(
     ]
     results += [
         AlterUserScramCredentialsResult(user=user, error_code=code, error_message=message)
-        for user, (code, message) in sorted(refused.items())
+        for user, (code, message) in sorted(errors.items())
     ]
     return AlterUserScramCredentialsResponse(results=results)
 

@@ -20,14 +20,14 @@ from broker.api.declaration import (
     Rule,
     on_field,
 )
-from broker.api.group_confirmation import confirming
-from broker.api.share_state import decide
-from broker.coordination.confirmation import FINAL_FOR_SHARE_STATE
+from broker.api.group_confirmation import with_confirmation
+from broker.api.share_state import execute_operation
+from broker.coordination.confirmation import FINAL_SHARE_STATE_ERRORS
 from broker.coordination.memory import PARTITION_BYTES
 from broker.groups.assignors import TopicIdPartition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import NO_START_OFFSET, DeliveriesValue
-from broker.shares.deliveries import FINISHED
+from broker.shares.deliveries import FINISHED_STATES
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
 from klamm.common.request_limits import PARTITIONS_MAX
@@ -54,7 +54,7 @@ async def describe(
         )
         groups.append(group_result)
         try:
-            coordinated = services.groups.partitions.of(requested.group_id)
+            coordinated = services.groups.partitions.for_key(requested.group_id)
             group = coordinated.find(requested.group_id, ShareGroup)
         except ApiError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
@@ -75,13 +75,13 @@ async def _offsets(
     requested."""
     topics = services.image.topics
     deliveries = group.deliveries
-    wanted: dict[str, list[int]] = {}
+    indexes_by_topic: dict[str, list[int]] = {}
     if requested is not None:
-        wanted = {topic.topic_name: topic.partitions for topic in requested}
+        indexes_by_topic = {topic.topic_name: topic.partitions for topic in requested}
     else:
         for topic_id, index in sorted(deliveries):
             if (topic := topics.by_id.get(TopicId(topic_id))) is not None:
-                wanted.setdefault(topic.name, []).append(index)
+                indexes_by_topic.setdefault(topic.name, []).append(index)
 
     def deliveries_of(name: str, index: int) -> DeliveriesValue:
         topic = topics.named(name)
@@ -90,25 +90,25 @@ async def _offsets(
 
     # Only a partition with a start offset has a lag. If the leaders were asked about the others
     # too, every made-up group id in a request would cost a connection to each of them.
-    ends = await services.groups.offset_ranges(
+    ranges = await services.groups.offset_ranges(
         (name, index)
-        for name, indexes in wanted.items()
+        for name, indexes in indexes_by_topic.items()
         for index in indexes
         if deliveries_of(name, index).has_start_offset
     )
     topic_results = []
-    for name, indexes in wanted.items():
-        image = topics.named(name)
+    for name, indexes in indexes_by_topic.items():
+        topic_image = topics.named(name)
         topic_result = describing.DescribeShareGroupOffsetsResponseTopic(topic_name=name)
         topic_results.append(topic_result)
-        if image is not None:
-            topic_result.topic_id = image.topic_id
+        if topic_image is not None:
+            topic_result.topic_id = topic_image.topic_id
         for index in indexes:
             value = deliveries_of(name, index)
-            log = ends.get((name, index))
+            offset_range = ranges.get((name, index))
             lag = UNKNOWN_LAG
-            if log is not None and value.has_start_offset:
-                lag = max(0, log.end - value.start_offset - _finished(value))
+            if offset_range is not None and value.has_start_offset:
+                lag = max(0, offset_range.end - value.start_offset - _count_finished(value))
             topic_result.partitions.append(
                 describing.DescribeShareGroupOffsetsResponsePartition(
                     partition_index=index,
@@ -120,12 +120,12 @@ async def _offsets(
     return topic_results
 
 
-def _finished(value: DeliveriesValue) -> int:
+def _count_finished(value: DeliveriesValue) -> int:
     """Count the finished records after the start offset."""
     return sum(
         batch.last_offset - batch.first_offset + 1
         for batch in value.state_batches
-        if batch.delivery_state in FINISHED
+        if batch.delivery_state in FINISHED_STATES
     )
 
 
@@ -138,23 +138,25 @@ async def alter(
     offsets: dict[TopicIdPartition, int] = {}
     responses = []
     for topic in request.topics:
-        image = services.image.topics.named(topic.topic_name)
+        topic_image = services.image.topics.named(topic.topic_name)
         topic_result = altering.AlterShareGroupOffsetsResponseTopic(topic_name=topic.topic_name)
         responses.append(topic_result)
-        if image is not None:
-            topic_result.topic_id = image.topic_id
+        if topic_image is not None:
+            topic_result.topic_id = topic_image.topic_id
         for requested in topic.partitions:
             result = altering.AlterShareGroupOffsetsResponsePartition(
                 partition_index=requested.partition_index
             )
             topic_result.partitions.append(result)
-            if image is None or not 0 <= requested.partition_index < len(image.partitions):
+            if topic_image is None or not 0 <= requested.partition_index < len(
+                topic_image.partitions
+            ):
                 result.error_code = _NO_PARTITION
                 result.error_message = _NO_PARTITION_MESSAGE
             else:
-                offsets[image.topic_id, requested.partition_index] = requested.start_offset
-    _check_id(request.group_id)
-    coordinated = services.groups.partitions.of(request.group_id)
+                offsets[topic_image.topic_id, requested.partition_index] = requested.start_offset
+    _check_group_id(request.group_id)
+    coordinated = services.groups.partitions.for_key(request.group_id)
     if request.group_id in coordinated.groups:
         deliveries = coordinated.find(request.group_id, ShareGroup).deliveries
         added_count = sum(partition not in deliveries for partition in offsets)
@@ -162,7 +164,7 @@ async def alter(
         added_count = max(1, len(offsets))  # The group is created even without offsets.
     services.groups.reserve_memory(request.group_id, PARTITION_BYTES * added_count)
     coordinated.entry(request.group_id, ShareGroup)
-    await decide(services, request.group_id, ShareGroup.alter_offsets, offsets)
+    await execute_operation(services, request.group_id, ShareGroup.alter_offsets, offsets)
     return altering.AlterShareGroupOffsetsResponse(responses=responses)
 
 
@@ -172,34 +174,34 @@ async def delete(
     request: deleting.DeleteShareGroupOffsetsRequest,
 ) -> deleting.DeleteShareGroupOffsetsResponse:
     """Delete an empty group's offsets for some topics."""
-    _check_id(request.group_id)
-    coordinated = services.groups.partitions.of(request.group_id)
+    _check_group_id(request.group_id)
+    coordinated = services.groups.partitions.for_key(request.group_id)
     group = coordinated.find(request.group_id, ShareGroup)
     group.check_empty()
-    read = {topic_id for topic_id, _ in group.deliveries}
+    consumed_topic_ids = {topic_id for topic_id, _ in group.deliveries}
     to_delete = set()
     responses = []
     for topic in request.topics:
-        image = services.image.topics.named(topic.topic_name)
+        topic_image = services.image.topics.named(topic.topic_name)
         topic_result = deleting.DeleteShareGroupOffsetsResponseTopic(topic_name=topic.topic_name)
         responses.append(topic_result)
-        if image is None:
+        if topic_image is None:
             topic_result.error_code = _NO_PARTITION
             topic_result.error_message = _NO_PARTITION_MESSAGE
             continue
-        topic_result.topic_id = image.topic_id
-        if image.topic_id in read:
-            to_delete.add(image.topic_id)
+        topic_result.topic_id = topic_image.topic_id
+        if topic_image.topic_id in consumed_topic_ids:
+            to_delete.add(topic_image.topic_id)
         else:
             topic_result.error_code = _NO_PARTITION
             topic_result.error_message = "There is no offset information to delete."
     entry = coordinated.groups[request.group_id]
-    coordinated.write_tombstones(entry, group.forget(to_delete).records)
+    coordinated.write_tombstones(entry, group.delete_topics(to_delete).records)
     await coordinated.wait_until_committed(entry, None)
     return deleting.DeleteShareGroupOffsetsResponse(responses=responses)
 
 
-def _check_id(group_id: str) -> None:
+def _check_group_id(group_id: str) -> None:
     if not group_id:
         raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
 
@@ -221,11 +223,11 @@ def _hide_topics(
             if not (code := caller.check(DESCRIBE, TOPIC, topic.topic_name)):
                 visible.append(topic)
             elif requested.topics is not None:
-                visible.append(_refused(topic, code))
+                visible.append(_unauthorized_result(topic, code))
         group.topics = visible
 
 
-def _refused(
+def _unauthorized_result(
     topic: describing.DescribeShareGroupOffsetsResponseTopic, code: ErrorCode
 ) -> describing.DescribeShareGroupOffsetsResponseTopic:
     partitions = [
@@ -243,14 +245,14 @@ def _refused(
     )
 
 
-_TOPICS = Limit(PARTITIONS_MAX, "topics", ["topics"])
+_TOPICS_LIMIT = Limit(PARTITIONS_MAX, "topics", ["topics"])
 """A change of offsets is one decision of the group, so it cannot be handled in pieces."""
 
 APIS = (
     Api(
         ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
         describe,
-        Rule(each={"groups": on_field(DESCRIBE, GROUP, "group_id")}, hide=_hide_topics),
+        Rule(element_checks={"groups": on_field(DESCRIBE, GROUP, "group_id")}, hide=_hide_topics),
         is_divisible=True,
         costly_array="groups",
         merges_repetitions=True,
@@ -258,17 +260,17 @@ APIS = (
     ),
     Api(
         ApiKey.ALTER_SHARE_GROUP_OFFSETS,
-        confirming(alter),
-        Rule(on_field(READ, GROUP, "group_id"), each={"topics": _on_topic_name}),
-        limits=[_TOPICS, Limit(PARTITIONS_MAX, "partitions", ["topics.partitions"])],
+        with_confirmation(alter),
+        Rule(on_field(READ, GROUP, "group_id"), element_checks={"topics": _on_topic_name}),
+        limits=[_TOPICS_LIMIT, Limit(PARTITIONS_MAX, "partitions", ["topics.partitions"])],
         is_change=True,
         role=Role.GROUP_COORDINATOR,
     ),
     Api(
         ApiKey.DELETE_SHARE_GROUP_OFFSETS,
-        confirming(delete, FINAL_FOR_SHARE_STATE),
-        Rule(on_field(DELETE, GROUP, "group_id"), each={"topics": _on_topic_name}),
-        limits=[_TOPICS],
+        with_confirmation(delete, FINAL_SHARE_STATE_ERRORS),
+        Rule(on_field(DELETE, GROUP, "group_id"), element_checks={"topics": _on_topic_name}),
+        limits=[_TOPICS_LIMIT],
         is_change=True,
         role=Role.GROUP_COORDINATOR,
     ),

@@ -13,8 +13,8 @@ from uuid import UUID
 
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import CLUSTER_ACTION, Api, Limit, Role, Rule, on_cluster
-from broker.api.group_confirmation import confirming
-from broker.coordination.confirmation import FINAL_FOR_SHARE_STATE
+from broker.api.group_confirmation import with_confirmation
+from broker.coordination.confirmation import FINAL_SHARE_STATE_ERRORS
 from broker.coordination.result import CoordinatorResult
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DeliveriesValue
@@ -46,7 +46,7 @@ async def read(
             result = reading.PartitionResult(partition=partition_data.partition)
             topic_result.partitions.append(result)
             try:
-                value: DeliveriesValue = await decide(
+                value: DeliveriesValue = await execute_operation(
                     services, request.group_id, ShareGroup.read_deliveries, partition, epoch
                 )
             except ApiError as error:
@@ -99,17 +99,17 @@ async def _write_partition(
     partition = (topic_id, partition_data.partition)
     result = writing.PartitionResult(partition=partition_data.partition)
     try:
-        await decide(services, group_id, ShareGroup.write_deliveries, partition, value)
+        await execute_operation(services, group_id, ShareGroup.write_deliveries, partition, value)
     except ApiError as error:
         result.error_code = error.code
         result.error_message = error.message
     return result
 
 
-async def decide(
+async def execute_operation(
     services: BrokerServices,
     group_id: str,
-    decision: Callable[..., CoordinatorResult[Any]],
+    operation: Callable[..., CoordinatorResult[Any]],
     *arguments: object,
 ) -> Any:
     """Carry out a share group's decision, and return its response once it is committed.
@@ -117,10 +117,12 @@ async def decide(
     Raises:
         ApiError.
     """
-    coordinated = services.groups.partitions.of(group_id)
+    coordinated = services.groups.partitions.for_key(group_id)
     group = coordinated.find(group_id, ShareGroup)
-    now = coordinated.now(group_id)
-    response = coordinated.execute(coordinated.groups[group_id], decision(group, *arguments), now)
+    group_context = coordinated.context(group_id)
+    response = coordinated.execute(
+        coordinated.groups[group_id], operation(group, *arguments), group_context
+    )
     return await response if isinstance(response, Awaitable) else response
 
 
@@ -130,14 +132,14 @@ _FOR_BROKERS = Rule(on_cluster(CLUSTER_ACTION))
 APIS = (
     Api(
         ApiKey.READ_SHARE_GROUP_STATE,
-        confirming(read, FINAL_FOR_SHARE_STATE),
+        with_confirmation(read, FINAL_SHARE_STATE_ERRORS),
         _FOR_BROKERS,
         limits=[_ELEMENTS_LIMIT],
         role=Role.GROUP_COORDINATOR,
     ),
     Api(
         ApiKey.WRITE_SHARE_GROUP_STATE,
-        confirming(write, FINAL_FOR_SHARE_STATE),
+        with_confirmation(write, FINAL_SHARE_STATE_ERRORS),
         _FOR_BROKERS,
         limits=[_ELEMENTS_LIMIT],
         role=Role.GROUP_COORDINATOR,

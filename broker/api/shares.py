@@ -27,7 +27,7 @@ from broker.shares.selection import FetchBudget, Selection
 from broker.shares.sessions import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
-    Member,
+    MemberKey,
     ShareSession,
     TopicIdPartition,
 )
@@ -76,13 +76,13 @@ async def fetch(
     by_partition = _acknowledgements_of(request)
     shares = services.shares
     _check_renewal(context, request)
-    session = await _session(services, context, request, member, by_partition)
+    session = await _resolve_session(services, context, request, member, by_partition)
     # Acknowledge before acquiring, or an acknowledgement could apply to a record that the member is
     # only now receiving.
-    acknowledged = _acknowledge(services, context, request, member, by_partition)
-    fetched = _Fetch(services, context, request, session)
-    results = await fetched.results()
-    for key, error in (await acknowledged).items():
+    acknowledge_task = _acknowledge(services, context, request, member, by_partition)
+    share_fetch = _Fetch(services, context, request, session)
+    results = await share_fetch.results()
+    for key, error in (await acknowledge_task).items():
         result = results.setdefault(key, fetching.PartitionData(partition_index=key[1]))
         if error is not None:
             result.acknowledge_error_code = error.code
@@ -91,7 +91,7 @@ async def fetch(
         _end_session(services, session)
     hints = LeaderHints(services.image, context.listener, services.node_id)
     response = fetching.ShareFetchResponse(
-        throttle_time_ms=fetched.throttle_ms,
+        throttle_time_ms=share_fetch.throttle_ms,
         acquisition_lock_timeout_ms=shares.limits(member[0]).lock_ms,
         responses=[
             fetching.ShareFetchableTopicResponse(topic_id=topic_id, partitions=partitions)
@@ -109,11 +109,11 @@ async def fetch(
     return response
 
 
-async def _session(
+async def _resolve_session(
     services: BrokerServices,
     context: RequestContext,
     request: fetching.ShareFetchRequest,
-    member: Member,
+    member: MemberKey,
     by_partition: Mapping[TopicIdPartition, Sequence[Acknowledgement]],
 ) -> ShareSession:
     """Return the fetch's share session, after adding and removing the requested partitions.
@@ -136,12 +136,12 @@ async def _session(
         session.connection = connection
         connection.on_closed[shares] = lambda: shares.end_sessions_of(connection)
         return session
-    session = shares.sessions.next(member, epoch)
+    session = shares.sessions.advance(member, epoch)
     if epoch != FINAL_EPOCH:
         shares.sessions.add(session, by_partition)
         for topic in request.forgotten_topics_data:
             for index in topic.partitions:
-                shares.forget(session, (topic.topic_id, index))
+                shares.remove_from_session(session, (topic.topic_id, index))
     return session
 
 
@@ -163,7 +163,7 @@ async def acknowledge(
         why = "ShareAcknowledge cannot begin a share session."
         raise ApiError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, why)
     shares = services.shares
-    session = shares.sessions.next(member, epoch)
+    session = shares.sessions.advance(member, epoch)
     errors = await _acknowledge(services, context, request, member, _acknowledgements_of(request))
     if epoch == FINAL_EPOCH:
         _end_session(services, session)
@@ -196,7 +196,7 @@ async def acknowledge(
 Request = fetching.ShareFetchRequest | acknowledging.ShareAcknowledgeRequest
 
 
-def _member(request: Request) -> Member:
+def _member(request: Request) -> MemberKey:
     """The member that has sent the request.
 
     Raises:
@@ -222,20 +222,22 @@ def _check_renewal(context: RequestContext, request: fetching.ShareFetchRequest)
             "maxRecords": request.max_records,
             "maxWaitMs": request.max_wait_ms,
         }
-        wrong = "".join(f"{name} must be set to 0, " for name, value in limits.items() if value)
-        if wrong:
-            raise ApiError(ErrorCode.INVALID_REQUEST, f"{wrong}if isRenewAck is true.")
+        violations = "".join(
+            f"{name} must be set to 0, " for name, value in limits.items() if value
+        )
+        if violations:
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{violations}if isRenewAck is true.")
 
 
 def _acknowledgements_of(request: Request) -> dict[TopicIdPartition, list[Acknowledgement]]:
     """The acknowledgements of a request."""
     return {
-        (topic.topic_id, result.partition_index): [
+        (topic.topic_id, partition_data.partition_index): [
             Acknowledgement(batch.first_offset, batch.last_offset, batch.acknowledge_types)
-            for batch in result.acknowledgement_batches
+            for batch in partition_data.acknowledgement_batches
         ]
         for topic in request.topics
-        for result in topic.partitions
+        for partition_data in topic.partitions
     }
 
 
@@ -243,14 +245,14 @@ def _acknowledge(
     services: BrokerServices,
     context: RequestContext,
     request: Request,
-    member: Member,
+    member: MemberKey,
     by_partition: dict[TopicIdPartition, list[Acknowledgement]],
 ) -> "asyncio.Task[Errors]":
     """Apply acknowledgements immediately. The returned task finishes once they are stored."""
     group_id, member_id = member
     errors: Errors = {}
     waiting: dict[TopicIdPartition, Awaitable[None]] = {}
-    highest = (
+    max_type = (
         AcknowledgeType.RENEW if context.api_version >= RENEW_VERSION else AcknowledgeType.REJECT
     )
     for key, acknowledgements in by_partition.items():
@@ -259,9 +261,9 @@ def _acknowledge(
                 errors[key] = None
             continue
         try:
-            _check_order(acknowledgements, highest, renews=request.is_renew_ack)
+            _check_acknowledgements(acknowledgements, max_type, renews=request.is_renew_ack)
             _check_readable(services, context, key)
-            partition = services.shares.of(group_id, key)
+            partition = services.shares.get_or_create(group_id, key)
             waiting[key] = partition.acknowledge(member_id, acknowledgements)
         except ApiError as error:
             errors[key] = error
@@ -279,28 +281,28 @@ async def _with_outcomes(
     return errors
 
 
-def _check_order(
-    acknowledgements: Iterable[Acknowledgement], highest: int, *, renews: bool
+def _check_acknowledgements(
+    acknowledgements: Iterable[Acknowledgement], max_type: int, *, renews: bool
 ) -> None:
     """Check that acknowledgements are in order, do not overlap, and have valid types.
 
     Raises:
         ApiError: INVALID_REQUEST.
     """
-    end = -1
+    previous_last = -1
     for first, last, types in acknowledgements:
         is_valid = (
-            end <= first <= last
+            previous_last <= first <= last
             and len(types) in (1, last - first + 1)
             and all(
-                AcknowledgeType.GAP <= acknowledge_type <= highest for acknowledge_type in types
+                AcknowledgeType.GAP <= acknowledge_type <= max_type for acknowledge_type in types
             )
             and (renews or AcknowledgeType.RENEW not in types)
         )
         if not is_valid:
             why = f"the acknowledgement of offsets {first} to {last} is invalid"
             raise ApiError(ErrorCode.INVALID_REQUEST, why)
-        end = last
+        previous_last = last
 
 
 def _check_readable(
@@ -365,9 +367,9 @@ class _Fetch:
         first = crc32(self._member_id.encode()) % len(keys) if keys else 0
         self._keys = [*keys[first:], *keys[:first]]
         self._is_committed_only = services.shares.configs(self._group_id).is_committed_only
-        self._payer = client_of(context.principal, context.client_id)
+        self._quota_entity = client_of(context.principal, context.client_id)
         quota_bytes = services.quotas.remaining(
-            CONSUMER_BYTE_RATE, self._payer, services.clock.monotonic_ms()
+            CONSUMER_BYTE_RATE, self._quota_entity, services.clock.monotonic_ms()
         )
         self._bytes_max = int(min(request.max_bytes, services.config.fetch_max_bytes, quota_bytes))
 
@@ -375,22 +377,24 @@ class _Fetch:
         """Acquire records, waiting for them if necessary. Requests that end the session or renew
         locks acquire nothing."""
         request = self._request
-        is_wanted = request.share_session_epoch != FINAL_EPOCH and not request.is_renew_ack
-        if not (is_wanted and self._keys and request.max_records > 0 and self._bytes_max > 0):
+        should_acquire = request.share_session_epoch != FINAL_EPOCH and not request.is_renew_ack
+        if not (should_acquire and self._keys and request.max_records > 0 and self._bytes_max > 0):
             return {}
         partitions, results = self._partitions()
         if results:
-            results |= self._try(partitions, is_deadline=True) or {}
+            results |= self._try_acquire(partitions, is_deadline=True) or {}
         else:
-            results = self._try(partitions, is_deadline=False) or await self._wait(partitions)
+            results = self._try_acquire(partitions, is_deadline=False) or await self._wait(
+                partitions
+            )
         # The first response lists every partition.
         if request.share_session_epoch == INITIAL_EPOCH:
-            none = {key: _empty_result(key) for key in self._keys}
-            results = {**none, **results}
+            empty_results = {key: _empty_result(key) for key in self._keys}
+            results = {**empty_results, **results}
         size_bytes = sum(len(result.records) for result in results.values())
         quotas = self._services.quotas
         now_ms = self._services.clock.monotonic_ms()
-        self.throttle_ms = quotas.record(CONSUMER_BYTE_RATE, self._payer, size_bytes, now_ms)
+        self.throttle_ms = quotas.record(CONSUMER_BYTE_RATE, self._quota_entity, size_bytes, now_ms)
         return results
 
     def _partitions(
@@ -404,7 +408,7 @@ class _Fetch:
         for key in self._keys:
             try:
                 _check_readable(self._services, self._context, key)
-                partitions[key] = self._services.shares.of(self._group_id, key)
+                partitions[key] = self._services.shares.get_or_create(self._group_id, key)
             except ApiError as error:
                 errors[key] = _empty_result(key, error)
         return partitions, errors
@@ -415,20 +419,23 @@ class _Fetch:
         wait_ms = min(self._request.max_wait_ms, WAIT_MS_MAX)
         purgatory = self._services.replicas.purgatory
         if wait_ms <= 0 or not purgatory.can_park_fetch():
-            return self._try(partitions, is_deadline=True) or {}
+            return self._try_acquire(partitions, is_deadline=True) or {}
         loop = asyncio.get_running_loop()
         parked = ParkedFetch(
-            purgatory, loop, wait_ms, lambda ends: self._try(partitions, is_deadline=ends)
+            purgatory,
+            loop,
+            wait_ms,
+            lambda is_expired: self._try_acquire(partitions, is_deadline=is_expired),
         )
         for partition in partitions.values():
-            partition.waiting[parked.wake] = None
+            partition.waiters[parked.wake] = None
         try:
             return await parked.future
         finally:
             for partition in partitions.values():
-                partition.waiting.pop(parked.wake, None)
+                partition.waiters.pop(parked.wake, None)
 
-    def _try(
+    def _try_acquire(
         self, partitions: Mapping[TopicIdPartition, SharePartition], *, is_deadline: bool
     ) -> dict[TopicIdPartition, fetching.PartitionData] | None:
         """Acquire the available records, or return None if there are not enough yet."""
@@ -452,11 +459,11 @@ class _Fetch:
                 continue
             if selection.examined_batches:
                 reads.append(_Read(key, partition, selection))
-            budget = budget.after(selection)
-            if budget.is_used_up:
+            budget = budget.minus(selection)
+            if budget.is_exhausted:
                 break
         is_enough = (
-            budget.is_used_up
+            budget.is_exhausted
             or self._bytes_max - budget.size_bytes >= self._request.min_bytes
             or any(read.selection.is_out_of_locks for read in reads)
         )
@@ -467,15 +474,15 @@ class _Fetch:
     def _acquire(self, reads: Iterable[_Read]) -> dict[TopicIdPartition, fetching.PartitionData]:
         results: dict[TopicIdPartition, fetching.PartitionData] = {}
         request = self._request
-        left = self._request.max_records
+        remaining = self._request.max_records
         is_strict = request.share_acquire_mode == RECORD_LIMIT_MODE
         for key, partition, selection in reads:
-            if left <= 0:
+            if remaining <= 0:
                 break
-            wanted = AcquireLimits(left, max(1, request.batch_size), is_strict)
-            acquired = partition.acquire(self._member_id, selection, wanted)
+            acquire_limits = AcquireLimits(remaining, max(1, request.batch_size), is_strict)
+            acquired = partition.acquire(self._member_id, selection, acquire_limits)
             if acquired:
-                left -= sum(part.last - part.first + 1 for part in acquired)
+                remaining -= sum(part.last - part.first + 1 for part in acquired)
                 results[key] = fetching.PartitionData(
                     partition_index=key[1],
                     records=selection.records_of(acquired),
@@ -483,7 +490,7 @@ class _Fetch:
                         fetching.AcquiredRecords(
                             first_offset=part.first,
                             last_offset=part.last,
-                            delivery_count=part.deliveries,
+                            delivery_count=part.delivery_count,
                         )
                         for part in acquired
                     ],

@@ -7,7 +7,7 @@ express.
 from uuid import UUID
 
 from broker.api import config_entries
-from broker.api.changes import NEW_PARTITIONS_LIMITS, change, charge, request_id
+from broker.api.changes import NEW_PARTITIONS_LIMITS, forward_change, mutation_charge, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import (
     CREATE,
@@ -43,7 +43,7 @@ from klamm.protocol.messages.delete_topics import (
 from klamm.protocol.schema import ZERO_UUID
 from klamm.v1 import admin_pb2 as pb
 
-DESCRIBED_VERSION = 5
+CONFIGS_IN_RESPONSE_VERSION = 5
 """The first version in which CreateTopics responses include the topics' configs (KIP-525)."""
 
 BY_ID_VERSION = 6
@@ -61,29 +61,31 @@ async def create(
     """Create topics, and wait until this broker's image includes them."""
     results: dict[str, CreatableTopicResult] = {}
     for topic in request.topics:
-        if (refusal := _create_refusal(topic)) is not None:
+        if (error := _validate_creation(topic)) is not None:
             results[topic.name] = CreatableTopicResult(
-                name=topic.name, error_code=refusal.code, error_message=refusal.message
+                name=topic.name, error_code=error.code, error_message=error.message
             )
-    wire = pb.CreateTopicsRequest(
+    controller_request = pb.CreateTopicsRequest(
         topics=[_new_topic(topic) for topic in request.topics if topic.name not in results],
         validate_only=request.validate_only,
         principal=context.principal,
         request_id=request_id(context),
-        charge=charge(context, strict=context.api_version >= STRICT_CREATE_VERSION),
+        charge=mutation_charge(context, strict=context.api_version >= STRICT_CREATE_VERSION),
     )
     if services.config.zookeeper_compatibility:
-        for new in (new for new in wire.topics if not new.assignments):
-            if new.num_partitions == -1:
-                new.num_partitions = services.config.num_partitions
-            if new.replication_factor == -1:
-                new.replication_factor = services.config.default_replication_factor
+        for new_topic in (
+            new_topic for new_topic in controller_request.topics if not new_topic.assignments
+        ):
+            if new_topic.num_partitions == -1:
+                new_topic.num_partitions = services.config.num_partitions
+            if new_topic.replication_factor == -1:
+                new_topic.replication_factor = services.config.default_replication_factor
 
-    async def call(timeout_ms: int) -> pb.CreateTopicsResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.create_topics(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.CreateTopicsResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.create_topics(controller_request, timeout_ms)
 
-    response = await change(services, request.timeout_ms, call)
+    response = await forward_change(services, request.timeout_ms, send)
     for result in response.results:
         await services.long_work.time_slices.wait()
         results[result.name] = _created_result(services, context, result)
@@ -92,7 +94,7 @@ async def create(
     )
 
 
-def _create_refusal(topic: CreatableTopic) -> ApiError | None:
+def _validate_creation(topic: CreatableTopic) -> ApiError | None:
     """Return an error for input that the gRPC request cannot express."""
     if len(topic.name) > topic_names.NAME_CHARACTERS_MAX:
         why = f"the topic name is too long: {len(topic.name)} characters"
@@ -103,8 +105,8 @@ def _create_refusal(topic: CreatableTopic) -> ApiError | None:
     if topic.replication_factor == 0:
         why = "the replication factor must be positive, or -1 for the default, got 0"
         return ApiError(ErrorCode.INVALID_REPLICATION_FACTOR, why)
-    if null := [config.name for config in topic.configs if config.value is None]:
-        return ApiError(ErrorCode.INVALID_CONFIG, f"{null[0]} has no value")
+    if null_keys := [config.name for config in topic.configs if config.value is None]:
+        return ApiError(ErrorCode.INVALID_CONFIG, f"{null_keys[0]} has no value")
     if any(assignment.partition_index < 0 for assignment in topic.assignments):
         return ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT, "the partition index must not be negative"
@@ -141,9 +143,9 @@ def _created_result(
         num_partitions=result.num_partitions,
         replication_factor=result.replication_factor,
     )
-    if context.api_version >= DESCRIBED_VERSION:
+    if context.api_version >= CONFIGS_IN_RESPONSE_VERSION:
         # The controller's response omits configs that are very long.
-        set_ = services.metadata.image.config(ResourceType.TOPIC, result.name)
+        stored_configs = services.metadata.image.config(ResourceType.TOPIC, result.name)
         created.configs = [
             CreatableTopicConfigs(
                 name=topic_entry.name,
@@ -152,7 +154,9 @@ def _created_result(
                 config_source=topic_entry.config_source,
                 is_sensitive=topic_entry.is_sensitive,
             )
-            for topic_entry in config_entries.of_topic(services, dict(result.configs or set_))
+            for topic_entry in config_entries.describe_topic(
+                services, dict(result.configs or stored_configs)
+            )
         ]
     return created
 
@@ -164,37 +168,39 @@ async def delete(
     topics = request.topics
     if context.api_version < BY_ID_VERSION:
         topics = [DeleteTopicState(name=topic_name) for topic_name in request.topic_names]
-    wire = pb.DeleteTopicsRequest(
+    controller_request = pb.DeleteTopicsRequest(
         principal=context.principal,
         request_id=request_id(context),
-        charge=charge(context, strict=context.api_version >= STRICT_DELETE_VERSION),
+        charge=mutation_charge(context, strict=context.api_version >= STRICT_DELETE_VERSION),
     )
-    refused = []
+    error_results = []
     for topic in topics:
-        if (refusal := _delete_refusal(topic)) is None:
-            wire.topics.append(_reference(topic))
+        if (error := _validate_deletion(topic)) is None:
+            controller_request.topics.append(_reference(topic))
         else:
-            refused.append(
+            error_results.append(
                 DeletableTopicResult(
                     name=topic.name,
                     topic_id=topic.topic_id,
-                    error_code=refusal.code,
-                    error_message=refusal.message,
+                    error_code=error.code,
+                    error_message=error.message,
                 )
             )
 
-    async def call(timeout_ms: int) -> pb.DeleteTopicsResponse:
-        wire.timeout_ms = timeout_ms
-        return await services.controllers.delete_topics(wire, timeout_ms)
+    async def send(timeout_ms: int) -> pb.DeleteTopicsResponse:
+        controller_request.timeout_ms = timeout_ms
+        return await services.controllers.delete_topics(controller_request, timeout_ms)
 
-    response = await change(services, request.timeout_ms, call)
-    results = {(result.name, result.topic_id): _deleted(result) for result in response.results}
+    response = await forward_change(services, request.timeout_ms, send)
+    results = {
+        (result.name, result.topic_id): _deletion_result(result) for result in response.results
+    }
     return DeleteTopicsResponse(
-        throttle_time_ms=response.throttle_time_ms, responses=[*refused, *results.values()]
+        throttle_time_ms=response.throttle_time_ms, responses=[*error_results, *results.values()]
     )
 
 
-def _delete_refusal(topic: DeleteTopicState) -> ApiError | None:
+def _validate_deletion(topic: DeleteTopicState) -> ApiError | None:
     if (topic.name is None) == (topic.topic_id == ZERO_UUID):
         return ApiError(
             ErrorCode.INVALID_REQUEST, "a topic must be identified by either a name or an id"
@@ -204,7 +210,7 @@ def _delete_refusal(topic: DeleteTopicState) -> ApiError | None:
     return None
 
 
-def _deleted(result: pb.DeleteTopicResult) -> DeletableTopicResult:
+def _deletion_result(result: pb.DeleteTopicResult) -> DeletableTopicResult:
     is_unknown_id = result.topic_id and not result.name
     return DeletableTopicResult(
         name=None if is_unknown_id else result.name,
@@ -220,9 +226,9 @@ def _reference(topic: DeleteTopicState) -> pb.TopicReference:
     return pb.TopicReference(topic_id=topic.topic_id.bytes)
 
 
-def _topic_id(wire: bytes) -> TopicId:
+def _topic_id(data: bytes) -> TopicId:
     """Results with errors may have no id."""
-    return TopicId(UUID(bytes=wire) if wire else ZERO_UUID)
+    return TopicId(UUID(bytes=data) if data else ZERO_UUID)
 
 
 def _may_create(caller: Caller, topic: CreatableTopic) -> ErrorCode:
@@ -256,7 +262,7 @@ APIS = (
     Api(
         ApiKey.CREATE_TOPICS,
         create,
-        Rule(each={"topics": _may_create}, hide=_hide_configs),
+        Rule(element_checks={"topics": _may_create}, hide=_hide_configs),
         is_change=True,
         limits=[*NEW_PARTITIONS_LIMITS, Limit(TOTAL_CONFIGS_MAX, "configs", ["topics.configs"])],
         has_large_responses=True,
@@ -264,7 +270,7 @@ APIS = (
     Api(
         ApiKey.DELETE_TOPICS,
         delete,
-        Rule(each={"topics": _may_delete, "topic_names": _may_delete_named}),
+        Rule(element_checks={"topics": _may_delete, "topic_names": _may_delete_named}),
         is_change=True,
         limits=[Limit(TOPICS_MAX, "topics", ["topics", "topic_names"])],
     ),

@@ -14,11 +14,11 @@ from broker.api.declaration import (
     Caller,
     Role,
     Rule,
+    hide_unauthorized,
     on_name,
-    visible,
 )
-from broker.groups.topic_patterns import STEPS_AT_ONCE, checked, match_some
-from broker.transactions.state import Status, by_topic
+from broker.groups.topic_patterns import STEPS_PER_SLICE, compile_and_check, match_some
+from broker.transactions.state import TransactionStatus, by_topic
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages import describe_transactions, list_transactions
@@ -35,7 +35,7 @@ from klamm.protocol.messages.list_transactions import (
 UNUSED_STATES = frozenset({"PrepareEpochFence", "Dead"})
 """Kafka's transient states. They are valid filters, although no transaction has them here."""
 
-STEPS_FOR_AN_ID_MAX = 25_000_000
+STEPS_PER_ID_MAX = 25_000_000
 """The limit on a pattern's instruction count times an id's length. Matching one id cannot be
 interrupted, and producers' batches wait for the same thread."""
 
@@ -55,7 +55,7 @@ def _describe(
 ) -> describe_transactions.TransactionState:
     result = describe_transactions.TransactionState(transactional_id=transactional_id)
     try:
-        partition = services.transactions.coordinator.partitions.of(transactional_id)
+        partition = services.transactions.coordinator.partitions.for_key(transactional_id)
     except ApiError as error:
         result.error_code = error.code
         return result
@@ -80,7 +80,7 @@ async def list_all(
 ) -> ListTransactionsResponse:
     """Return the transactions that this broker coordinates, and that the client may see."""
     now_ms = services.clock.wall_ms()
-    titles = {status.title for status in Status} | UNUSED_STATES
+    state_names = {status.title for status in TransactionStatus} | UNUSED_STATES
     states = set(request.state_filters)
     producer_ids = set(map(str, request.producer_id_filters))  # See broker/collisions.py.
     entries = [
@@ -88,7 +88,7 @@ async def list_all(
         for partition in services.transactions.coordinator.partitions.loaded()
         for entry in partition.transactions.values()
     ]
-    found = {}
+    listed = {}
     for entry in entries:
         await services.long_work.time_slices.wait()
         name = entry.transactional_id
@@ -103,12 +103,12 @@ async def list_all(
             )
             and is_authorized(services, context, DESCRIBE, TRANSACTIONAL_ID, name)
         ):
-            found[name] = list_transactions.TransactionState(
+            listed[name] = list_transactions.TransactionState(
                 transactional_id=name,
                 producer_id=transaction.producer_id,
                 transaction_state=transaction.status.title,
             )
-    names = list(found)
+    names = list(listed)
     if request.transactional_id_pattern:
         try:
             names = await _matching(request.transactional_id_pattern, names)
@@ -116,9 +116,11 @@ async def list_all(
             return ListTransactionsResponse(error_code=error.code)
     return ListTransactionsResponse(
         unknown_state_filters=[
-            state_filter for state_filter in request.state_filters if state_filter not in titles
+            state_filter
+            for state_filter in request.state_filters
+            if state_filter not in state_names
         ],
-        transaction_states=[found[name] for name in sorted(names)],
+        transaction_states=[listed[name] for name in sorted(names)],
     )
 
 
@@ -130,27 +132,30 @@ async def _matching(pattern: str, names: list[str]) -> list[str]:
         ApiError: INVALID_REGULAR_EXPRESSION if the pattern is invalid, or too large for the longest
             name.
     """
-    expression = await records_thread.run(checked, pattern)
-    if expression.programsize * max(map(len, names), default=0) > STEPS_FOR_AN_ID_MAX:
+    expression = await records_thread.run(compile_and_check, pattern)
+    if expression.programsize * max(map(len, names), default=0) > STEPS_PER_ID_MAX:
         why = "the pattern is too large for the longest transactional id"
         raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, why)
     matching = []
     while names:
-        found, _ = await records_thread.run(match_some, expression, names, STEPS_AT_ONCE)
-        matching += found
+        matched, _ = await records_thread.run(match_some, expression, names, STEPS_PER_SLICE)
+        matching += matched
     return matching
 
 
 def _hide_topics(caller: Caller, request: object, response: DescribeTransactionsResponse) -> None:
     for state in response.transaction_states:
-        visible(DESCRIBE, TOPIC, "topics", "topic")(caller, request, state)
+        hide_unauthorized(DESCRIBE, TOPIC, "topics", "topic")(caller, request, state)
 
 
 APIS = (
     Api(
         ApiKey.DESCRIBE_TRANSACTIONS,
         describe,
-        Rule(each={"transactional_ids": on_name(DESCRIBE, TRANSACTIONAL_ID)}, hide=_hide_topics),
+        Rule(
+            element_checks={"transactional_ids": on_name(DESCRIBE, TRANSACTIONAL_ID)},
+            hide=_hide_topics,
+        ),
         is_divisible=True,
         costly_array="transactional_ids",
         role=Role.TRANSACTION_COORDINATOR,

@@ -41,7 +41,7 @@ Everything else is sent immediately:
 
 from klamm.common.errors import ErrorCode
 
-FINAL_FOR_TRANSACTIONS = frozenset(
+FINAL_TRANSACTION_ERRORS = frozenset(
     {
         ErrorCode.PRODUCER_FENCED,
         ErrorCode.INVALID_PRODUCER_EPOCH,
@@ -52,7 +52,7 @@ FINAL_FOR_TRANSACTIONS = frozenset(
 )
 """The errors that end a producer or its transaction."""
 
-FINAL_FOR_GROUPS = frozenset(
+FINAL_GROUP_ERRORS = frozenset(
     {
         ErrorCode.FENCED_INSTANCE_ID,
         ErrorCode.UNRELEASED_INSTANCE_ID,
@@ -65,14 +65,14 @@ FINAL_FOR_GROUPS = frozenset(
 )
 """The errors that end a member of a group, or an administrator's change."""
 
-NOT_A_MEMBER = frozenset(
+MEMBERSHIP_ERRORS = frozenset(
     {ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH}
 )
 """A consumer recovers from these errors by rejoining. They are final only for callers that cannot:
 a producer that commits a member's offsets, a client that commits without having joined the group,
 and an administrator who removes a member."""
 
-FINAL_FOR_SHARE_STATE = frozenset(
+FINAL_SHARE_STATE_ERRORS = frozenset(
     {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.FENCED_STATE_EPOCH}
 )
 """A share group has no state for a partition, or that state was reset."""

@@ -10,7 +10,7 @@ The in-memory state includes uncommitted records, and later requests build on th
 therefore waits until all earlier writes for the same group or transactional id are committed. That
 guarantees that the next coordinator, which replays the partition, knows everything that the client
 was told. If an append fails, the state is unchanged. For responses that follow no write at all, see
-`refusals`.
+`confirmation`.
 
 A bug may make the coordinator's own work fail for one entry, such as resuming a group after a load.
 The cause is usually in the stored state, so the next coordinator would fail in the same way. Such
@@ -63,7 +63,7 @@ Work = Literal[
 class Entry:
     """The state of one group or transactional id."""
 
-    end: Offset = LOG_START
+    end_offset: Offset = LOG_START
     """The end offset of the last records that responses about this entry must wait for."""
     failed_work: Work | None = None
     """The work that last failed with an unexpected error, so that its retries are not logged."""
@@ -79,25 +79,25 @@ class CoordinatedPartition(ABC, Generic[Change]):
         were committed."""
         self.partition = partition
         self.leader_epoch: Epoch = partition.leader_epoch
-        self.loaded = False
+        self.is_loaded = False
         self._clock = clock
         self._timeout_ms = timeout_ms
-        self._log = RecordWriter(partition, lambda: self.leads, purgatory, clock, timeout_ms)
+        self._writer = RecordWriter(partition, lambda: self.is_leader, purgatory, clock, timeout_ms)
         self._loop = asyncio.get_running_loop()
         self._tasks: dict[asyncio.Task[None], None] = {}
         """Ordered, so that simulated runs cancel them in the same order."""
-        self._ended = False
+        self._is_ended = False
         self._replay_error: Exception | None = None
         """The last error that `replay_written` raised."""
-        self._confirming = asyncio.Lock()
-        self.loading = self.run(self._load())
+        self._confirmation_lock = asyncio.Lock()
+        self.load_task = self.run(self._load())
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this broker still leads the partition, in the same leader epoch."""
         partition = self.partition
         return (
-            not self._ended
+            not self._is_ended
             and partition.leader is not None
             and partition.offline_reason is None
             and partition.leader_epoch == self.leader_epoch
@@ -105,13 +105,13 @@ class CoordinatedPartition(ABC, Generic[Change]):
 
     def end(self) -> None:
         """Stop, because another broker now leads the partition."""
-        self._ended = True
+        self._is_ended = True
         for task in self._tasks:
             task.cancel()
 
-    def run(self, work: Coroutine[object, object, None]) -> "asyncio.Task[None]":
+    def run(self, coroutine: Coroutine[object, object, None]) -> "asyncio.Task[None]":
         """Run a coroutine as a task. It is cancelled when this partition is ended."""
-        task = asyncio.create_task(work)
+        task = asyncio.create_task(coroutine)
         self._tasks[task] = None
         task.add_done_callback(self._on_done)
         return task
@@ -153,7 +153,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
             ApiError: With a coordinator's error code. Nothing was written, and nothing has changed.
         """
         if changes:
-            entry.end = self._log.append(self._encode_batch(changes, spare_bytes))
+            entry.end_offset = self._writer.append(self._encode_batch(changes, spare_bytes))
             self.replay_written(changes)
 
     def replay_written(self, changes: Sequence[Change]) -> None:
@@ -185,7 +185,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
 
     def is_committed(self, entry: Entry) -> bool:
         """Whether everything written for `entry` is committed."""
-        return self.partition.high_watermark >= entry.end
+        return self.partition.high_watermark >= entry.end_offset
 
     def respond(self, entry: Entry, response: Response) -> Response | Awaitable[Response]:
         """Return `response` once everything that it may depend on is committed. The awaitable
@@ -201,7 +201,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
         if not self.is_committed(entry):
             try:
                 async with asyncio.timeout(self._timeout_ms / 1_000):
-                    await self._log.wait_until_committed(entry.end)
+                    await self._writer.wait_until_committed(entry.end_offset)
             except TimeoutError:
                 why = "the write may not have been committed"
                 raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
@@ -216,29 +216,29 @@ class CoordinatedPartition(ABC, Generic[Change]):
         Raises:
             ApiError: NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE: It could not be confirmed.
         """
-        end = self.partition.log.end_offset
+        end_offset = self.partition.log.end_offset
         try:
-            async with asyncio.timeout(self._timeout_ms / 1_000), self._confirming:
-                self._check_leads()
-                if self.partition.log.end_offset == end:
-                    self._log.append([self.no_op_record()])
-                await self._log.wait_until_committed(Offset(end + 1))
+            async with asyncio.timeout(self._timeout_ms / 1_000), self._confirmation_lock:
+                self._check_is_leader()
+                if self.partition.log.end_offset == end_offset:
+                    self._writer.append([self.no_op_record()])
+                await self._writer.wait_until_committed(Offset(end_offset + 1))
         except TimeoutError:
             why = f"the followers of {self.partition.name} have not confirmed this coordinator"
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
-        self._check_leads()
+        self._check_is_leader()
 
-    def _check_leads(self) -> None:
-        if not self.leads:
+    def _check_is_leader(self) -> None:
+        if not self.is_leader:
             raise ApiError(ErrorCode.NOT_COORDINATOR, f"another broker leads {self.partition.name}")
 
     # Loading.
 
     async def _load(self) -> None:
-        began_ms = self._clock.monotonic_ms()
-        while self.leads:
+        start_ms = self._clock.monotonic_ms()
+        while self.is_leader:
             try:
-                await self._read()
+                await self._replay_log()
             except (ApiError, CorruptBatchError) as error:
                 _log.error(
                     "failed to load coordinator state", partition=self.partition.name, error=error
@@ -246,42 +246,46 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 await asyncio.sleep(LOAD_RETRY_S)
                 continue
             count = await self.on_loaded()
-            self.loaded = True
+            self.is_loaded = True
             _log.info(
                 "coordinator state loaded",
                 partition=self.partition.name,
                 count=count,
-                took_ms=self._clock.monotonic_ms() - began_ms,
+                took_ms=self._clock.monotonic_ms() - start_ms,
             )
             return
 
-    async def _read(self) -> None:
+    async def _replay_log(self) -> None:
         """Read all records, and wait until they are committed: clients must not be told anything
         that the next leader may not have."""
         log = self.partition.log
-        end = log.end_offset
-        at = log.log_start_offset
+        end_offset = log.end_offset
+        offset = log.log_start_offset
         self.begin_replay()
-        while at < end:
+        while offset < end_offset:
             # Records of unknown versions are skipped, and a damaged record could look like one.
-            read = partial(log.read_verified, at, LOAD_BYTES, end)
+            read = partial(log.read_verified, offset, LOAD_BYTES, end_offset)
             try:
                 with self.partition.storage_errors():
                     data = await self.partition.prefetcher.read(read, Lane.WRITES)
             except ApiError:
-                if not self.leads:
+                if not self.is_leader:
                     raise
-                after = self.partition.mark_and_skip_damage(at)
-                if after <= at:
+                next_offset = self.partition.mark_and_skip_damage(offset)
+                if next_offset <= offset:
                     raise  # The batch is intact. The next attempt starts after a pause.
-                _log.error("records lost", partition=self.partition.name, start=at, end=after)
-                at = after
+                _log.error(
+                    "records lost", partition=self.partition.name, start=offset, end=next_offset
+                )
+                offset = next_offset
                 continue
             if not data:
-                raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"nothing was read at offset {at}")
-            at, changes = await records_thread.run(self._read_batches, data)
+                raise ApiError(
+                    ErrorCode.KAFKA_STORAGE_ERROR, f"nothing was read at offset {offset}"
+                )
+            offset, changes = await records_thread.run(self._read_batches, data)
             self.replay(changes)
-        await self._log.wait_until_committed(end)
+        await self._writer.wait_until_committed(end_offset)
 
     @classmethod
     def _read_batches(cls, data: bytes) -> tuple[Offset, list[Change]]:
@@ -289,9 +293,9 @@ class CoordinatedPartition(ABC, Generic[Change]):
         transactions, only each key's last change is kept."""
         latest: dict[bytes, Record] = {}
         changes: list[Change] = []
-        end = Offset(0)
+        end_offset = Offset(0)
         for header, batch in iter_batches(data):
-            end = header.next_offset
+            end_offset = header.next_offset
             if header.is_transactional:  # The order relative to other changes matters.
                 changes += cls.decode(latest.values())
                 latest.clear()
@@ -301,11 +305,11 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 key = record.key or b""
                 latest.pop(key, None)  # Keeps the order of the last records.
                 latest[key] = record
-        return end, [*changes, *cls.decode(latest.values())]
+        return end_offset, [*changes, *cls.decode(latest.values())]
 
     @classmethod
-    def decode(cls, written: Iterable[Record]) -> Iterator[Change]:
-        for record in written:
+    def decode(cls, records: Iterable[Record]) -> Iterator[Change]:
+        for record in records:
             try:
                 change = cls.read(record)
             except ValueError as error:

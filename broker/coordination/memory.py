@@ -41,7 +41,7 @@ COUNT_PAUSE_S = 5.0
 """The time between two counts while requests add state. A count looks at all of the state."""
 IDLE_COUNT_PAUSE_S = 60.0
 """The time between two counts while no request adds state."""
-COUNTED_AT_ONCE = 50
+ENTRIES_PER_STEP = 50
 """How many groups or transactional ids are counted without a chance for other work to run."""
 
 
@@ -77,8 +77,8 @@ class CoordinatorMemory:
         self._sizes = sizes
         self._config = config
         self._used_bytes = 0
-        self._is_in_demand = asyncio.Event()
-        self._refusals = RateLimitedLogger(logger(__name__))
+        self._reservation_requested = asyncio.Event()
+        self._rejection_log = RateLimitedLogger(logger(__name__))
 
     def reserve(self, size_bytes: int, owner: Owner) -> None:
         """Account for new state of this size.
@@ -88,7 +88,7 @@ class CoordinatorMemory:
         """
         if not size_bytes:
             return
-        self._is_in_demand.set()
+        self._reservation_requested.set()
         limit_bytes = self._config.coordinator_memory_bytes
         spare_bytes = limit_bytes // 8 if size_bytes > LARGE_BYTES else 0
         if self._used_bytes + size_bytes + spare_bytes > owner.value * limit_bytes:
@@ -96,7 +96,7 @@ class CoordinatorMemory:
                 f"the {self._coordinator} coordinator uses {self._used_bytes} bytes and has no "
                 f"room for {size_bytes} more, with klamm.coordinator.memory.bytes={limit_bytes}"
             )
-            self._refusals.warning(
+            self._rejection_log.warning(
                 "a coordinator has reached its memory limit; raise the limit, or remove unused "
                 "groups or transactional ids",
                 reason=why,
@@ -107,12 +107,12 @@ class CoordinatorMemory:
     async def run(self) -> None:
         """Keep the estimate and its gauges up to date, until cancelled."""
         while True:
-            self._is_in_demand.clear()
+            self._reservation_requested.clear()
             await self.count()
             await asyncio.sleep(COUNT_PAUSE_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(IDLE_COUNT_PAUSE_S - COUNT_PAUSE_S):
-                    await self._is_in_demand.wait()
+                    await self._reservation_requested.wait()
 
     async def count(self) -> None:
         """Replace the estimate with the size of the current state."""
@@ -120,8 +120,8 @@ class CoordinatorMemory:
         before_bytes = self._used_bytes
         counted_bytes = 0
         sizes = self._sizes()
-        while portion := list(islice(sizes, COUNTED_AT_ONCE)):
-            counted_bytes += sum(portion)
+        while chunk := list(islice(sizes, ENTRIES_PER_STEP)):
+            counted_bytes += sum(chunk)
             await time_slices.wait()
         # The count may have missed what requests have added in the meantime.
         self._used_bytes += counted_bytes - before_bytes

@@ -20,16 +20,16 @@ from klamm.common.ids import Epoch, Offset
 from klamm.storage.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, build_batch
 from klamm.storage.records import NewRecord
 
-COMMIT_MS_MAX = 3_600_000
+COMMIT_WAIT_MS_MAX = 3_600_000
 """How long to keep waiting for an appended record, which may still be committed."""
 
-PORTION_BYTES = 16 * 1024
+TOMBSTONE_BATCH_BYTES = 16 * 1024
 """The size of a batch of tombstones. It takes a few milliseconds to write, and is far below the
 default `message.max.bytes`."""
 TOMBSTONE_BYTES = 32
 """The maximum size of a tombstone, excluding the names in its key."""
 
-_ERRORS = {
+_COORDINATOR_CODES = {
     ErrorCode.NOT_COORDINATOR: ErrorCode.NOT_COORDINATOR,
     ErrorCode.NOT_LEADER_OR_FOLLOWER: ErrorCode.NOT_COORDINATOR,
     ErrorCode.FENCED_LEADER_EPOCH: ErrorCode.NOT_COORDINATOR,
@@ -42,7 +42,7 @@ _ERRORS = {
 """Maps append errors to the errors that clients see. Any other error becomes
 COORDINATOR_NOT_AVAILABLE, which clients retry."""
 
-Outcome = Callable[[ErrorCode], None]
+WriteCallback = Callable[[ErrorCode], None]
 """Called with the result of a write. NONE means that the records are committed. Otherwise they were
 either not written, or may still be committed."""
 
@@ -51,27 +51,27 @@ Result = TypeVar("Result")
 Key = TypeVar("Key")
 
 
-def portions(keys: Iterable[Key], names: Callable[[Key], str]) -> Iterator[list[Key]]:
-    """Divide keys so that the tombstones of each portion fit into a batch of PORTION_BYTES, unless
-    one alone is larger. `names` returns all strings of a key, joined."""
-    portion: list[Key] = []
+def tombstone_batches(keys: Iterable[Key], names: Callable[[Key], str]) -> Iterator[list[Key]]:
+    """Divide keys so that the tombstones of each portion fit into a batch of TOMBSTONE_BATCH_BYTES,
+    unless one alone is larger. `names` returns all strings of a key, joined."""
+    batch_keys: list[Key] = []
     size_bytes = 0
     for key in keys:
         key_bytes = TOMBSTONE_BYTES + len(names(key).encode(errors="surrogatepass"))
-        if portion and size_bytes + key_bytes > PORTION_BYTES:
-            yield portion
-            portion = []
+        if batch_keys and size_bytes + key_bytes > TOMBSTONE_BATCH_BYTES:
+            yield batch_keys
+            batch_keys = []
             size_bytes = 0
-        portion.append(key)
+        batch_keys.append(key)
         size_bytes += key_bytes
-    if portion:
-        yield portion
+    if batch_keys:
+        yield batch_keys
 
 
-def resolve(ticket: "asyncio.Future[Result]", result: Result) -> None:
+def resolve(future: "asyncio.Future[Result]", result: Result) -> None:
     """Set the result, unless the future is already done or cancelled."""
-    if not ticket.done():
-        ticket.set_result(result)
+    if not future.done():
+        future.set_result(result)
 
 
 class _QueuedWrite(NamedTuple):
@@ -79,7 +79,7 @@ class _QueuedWrite(NamedTuple):
 
     records: Sequence[NewRecord]
     on_appended: Callable[[Offset], None]
-    outcome: Outcome
+    on_result: WriteCallback
 
 
 class RecordWriter:
@@ -88,7 +88,7 @@ class RecordWriter:
     def __init__(
         self,
         partition: Partition,
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         purgatory: Purgatory,
         clock: Clock,
         timeout_ms: int,
@@ -96,57 +96,60 @@ class RecordWriter:
         """`timeout_ms`: see `write_soon`."""
         self._partition = partition
         self._epoch: Epoch = partition.leader_epoch
-        self._leads = leads
+        self._is_leader = is_leader
         self._purgatory = purgatory
         self._clock = clock
         self._loop = asyncio.get_running_loop()
-        self._pending_outcomes = 0
+        self._pending_callbacks = 0
         """The number of callbacks for earlier writes that are still pending."""
         self._timeout_s = timeout_ms / 1_000
         self._queued: list[_QueuedWrite] = []
 
     def write_soon(
-        self, records: Sequence[NewRecord], on_appended: Callable[[Offset], None], outcome: Outcome
+        self,
+        records: Sequence[NewRecord],
+        on_appended: Callable[[Offset], None],
+        on_result: WriteCallback,
     ) -> None:
         """Append records at the end of this event loop iteration. If the append succeeds,
-        `on_appended` is called with the end offset. `outcome` is called with the result. If the
-        result is still unknown at the timeout, `outcome` is first called with
+        `on_appended` is called with the end offset. `on_result` is called with the result. If the
+        result is still unknown at the timeout, `on_result` is first called with
         COORDINATOR_NOT_AVAILABLE."""
         if not self._queued:
             self._loop.call_soon(self.flush)
-        self._queued.append(_QueuedWrite(records, on_appended, outcome))
+        self._queued.append(_QueuedWrite(records, on_appended, on_result))
 
     def flush(self) -> None:
         """Append the records of `write_soon` now."""
-        soon = self._queued
+        writes = self._queued
         self._queued = []
-        if soon:
-            self._write_together(soon)
+        if writes:
+            self._write_together(writes)
 
-    def _write_together(self, soon: list[_QueuedWrite]) -> None:
+    def _write_together(self, writes: list[_QueuedWrite]) -> None:
         try:
-            end_offset = self.append([record for write in soon for record in write.records])
+            end_offset = self.append([record for write in writes for record in write.records])
         except ApiError as error:
-            if len(soon) > 1 and error.code is ErrorCode.INVALID_COMMIT_OFFSET_SIZE:
-                for write in soon:  # Either one write is too large, or only their sum is.
+            if len(writes) > 1 and error.code is ErrorCode.INVALID_COMMIT_OFFSET_SIZE:
+                for write in writes:  # Either one write is too large, or only their sum is.
                     self._write_together([write])
                 return
-            for write in soon:
-                write.outcome(error.code)
+            for write in writes:
+                write.on_result(error.code)
             return
-        for write in soon:
+        for write in writes:
             write.on_appended(end_offset)
         timer: asyncio.TimerHandle | None = None
 
         def report(code: ErrorCode) -> None:
             if timer is not None:
                 timer.cancel()
-            for write in soon:
-                write.outcome(code)
+            for write in writes:
+                write.on_result(code)
 
         if not self.on_committed(end_offset, report):
-            late = ErrorCode.COORDINATOR_NOT_AVAILABLE
-            timer = self._loop.call_later(self._timeout_s, report, late)
+            timeout_code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+            timer = self._loop.call_later(self._timeout_s, report, timeout_code)
 
     def append(
         self,
@@ -176,14 +179,14 @@ class RecordWriter:
             producer_epoch=epoch,
         )
         try:
-            if not self._leads():
+            if not self._is_leader():
                 raise ApiError(ErrorCode.NOT_COORDINATOR, "another broker is the leader")
             appended = self._partition.append_from_coordinator(
                 memoryview(bytearray(batch)), verification_guard
             )
             return appended.end_offset
         except ApiError as error:
-            raise ApiError(_as_coordinator(error.code), error.message) from error
+            raise ApiError(_to_coordinator_code(error.code), error.message) from error
 
     async def wait_until_committed(self, end_offset: Offset) -> None:
         """Wait until everything before this offset is committed.
@@ -196,34 +199,34 @@ class RecordWriter:
         if (code := await future) is not ErrorCode.NONE:
             raise ApiError(code, "the write may not have been committed")
 
-    def on_committed(self, end_offset: Offset, outcome: Outcome) -> bool:
-        """Call `outcome` once everything before this offset is committed. Callbacks run in the
+    def on_committed(self, end_offset: Offset, on_result: WriteCallback) -> bool:
+        """Call `on_result` once everything before this offset is committed. Callbacks run in the
         order of the writes. Returns whether it was called immediately."""
-        is_known = self._partition.high_watermark >= end_offset
-        if is_known and not self._pending_outcomes:
-            outcome(ErrorCode.NONE)
+        is_committed = self._partition.high_watermark >= end_offset
+        if is_committed and not self._pending_callbacks:
+            on_result(ErrorCode.NONE)
             return True
-        self._pending_outcomes += 1
+        self._pending_callbacks += 1
 
         def report(code: ErrorCode) -> None:
-            self._pending_outcomes -= 1
-            outcome(code)
+            self._pending_callbacks -= 1
+            on_result(code)
 
-        if is_known:
+        if is_committed:
             self._loop.call_soon(report, ErrorCode.NONE)
             return False
-        parked = ParkedProduce(self._purgatory, self._loop, COMMIT_MS_MAX, lambda: wait.error)
+        parked = ParkedProduce(self._purgatory, self._loop, COMMIT_WAIT_MS_MAX, lambda: wait.error)
         wait = parked.wait_for(end_offset, self._partition.waits)
-        parked.future.add_done_callback(lambda done: report(_outcome(done)))
+        parked.future.add_done_callback(lambda done: report(_code_of(done)))
         return False
 
 
-def _outcome(done: "asyncio.Future[ErrorCode]") -> ErrorCode:
+def _code_of(done: "asyncio.Future[ErrorCode]") -> ErrorCode:
     if done.cancelled():
         return ErrorCode.NOT_COORDINATOR
     code = done.result()
-    return code if code is ErrorCode.NONE else _as_coordinator(code)
+    return code if code is ErrorCode.NONE else _to_coordinator_code(code)
 
 
-def _as_coordinator(code: ErrorCode) -> ErrorCode:
-    return _ERRORS.get(code, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+def _to_coordinator_code(code: ErrorCode) -> ErrorCode:
+    return _COORDINATOR_CODES.get(code, ErrorCode.COORDINATOR_NOT_AVAILABLE)

@@ -13,11 +13,11 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 Response = TypeVar("Response", covariant=True)
 
-Ticket = Any
+RequestHandle = Any
 """An opaque handle for a request that is waiting for its response."""
 
 
-DelayedResponses = Sequence[tuple[Ticket, object]]
+DelayedResponses = Sequence[tuple[RequestHandle, object]]
 """Responses to requests that have waited."""
 
 

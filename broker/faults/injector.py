@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
-from broker.api.authorization import authorized
+from broker.api.authorization import with_authorization
 from broker.api.context import AnyResponse, BrokerServices, Encoded, Handler, RequestContext
 from broker.api.declaration import Api, Role
 from broker.api.error_responses import error_response
@@ -100,7 +100,7 @@ class Faults:
                     api = _FaultyApi(api, of_api, self._link).declaration
                 if wanted.is_recording:
                     api = replace(api, handle=partial(self._handle_and_record, api))
-                api = api if self._authorizer is None else authorized(api, self._authorizer)
+                api = api if self._authorizer is None else with_authorization(api, self._authorizer)
             if wanted.notices_reads and api.key is ApiKey.FETCH:
                 api = replace(api, handle=partial(self._read, api.handle))
             if wanted.watches_sessions and api.key in SESSION_APIS:
@@ -423,9 +423,9 @@ def _has_role(services: BrokerServices, role: Role, values: SelectorValues) -> b
             case Role.REPLICA if "partition" in values:
                 return services.replicas.partition(values["topic"], values["partition"]) is not None
             case Role.GROUP_COORDINATOR if "group" in values:
-                services.groups.partitions.of(values["group"])
+                services.groups.partitions.for_key(values["group"])
             case Role.TRANSACTION_COORDINATOR if "transactional_id" in values:
-                services.transactions.coordinator.partitions.of(values["transactional_id"])
+                services.transactions.coordinator.partitions.for_key(values["transactional_id"])
     except ApiError:
         return False
     return True

@@ -140,11 +140,11 @@ class Sessions:
         Raises:
             ApiError: It is not a member at this broker.
         """
-        partition = self._services.groups.partitions.of(group_id)
+        partition = self._services.groups.partitions.for_key(group_id)
         entry = partition.groups.get(group_id)
-        now = partition.now(group_id)
+        now = partition.context(group_id)
         if entry is not None and not isinstance(entry.group, ShareGroup):
-            partition.carry_out(entry, entry.group.leave(member_id, None, now), now)
+            partition.apply_result(entry, entry.group.leave(member_id, None, now), now)
 
 
 def _is_selected(entry: GroupEntry, command: Rebalance, topics: Iterable[str]) -> bool:
@@ -166,12 +166,12 @@ def _take_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bo
     Raises:
         ApiError: The change cannot be written.
     """
-    now = partition.now(entry.group.group_id)
+    now = partition.context(entry.group.group_id)
     for member_id in list(entry.group.members) if expels else ():
         if member_id in entry.group.members:  # The rebalance may have removed it already.
-            partition.carry_out(entry, entry.group.leave(member_id, None, now), now)
+            partition.apply_result(entry, entry.group.leave(member_id, None, now), now)
     if not expels and not isinstance(entry.group, ShareGroup):
-        partition.carry_out(entry, entry.group.revoke_all(now), now)
+        partition.apply_result(entry, entry.group.revoke_all(now), now)
 
 
 async def _handle_after_delay(

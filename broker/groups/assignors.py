@@ -3,7 +3,7 @@
 - `uniform` balances the number of partitions per member, while moving as few as it can.
 - `range` gives each member a contiguous range of each topic's partitions, so topics with the same
   partition count are divided in the same way.
-- `shared` is for share groups. It assigns a partition to several members when there are more
+- `assign_shared` is for share groups. It assigns a partition to several members when there are more
   members than partitions.
 """
 
@@ -40,34 +40,45 @@ Assignor = Callable[[Mapping[str, Subscriber], Mapping[UUID, int]], dict[str, Pa
 partitions."""
 
 
-def uniform(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dict[str, Partitions]:
-    """The `uniform` assignor. Topics with the same subscribers are divided together, those with few
-    subscribers first."""
+def assign_uniform(
+    members: Mapping[str, Subscriber], topics: Mapping[UUID, int]
+) -> dict[str, Partitions]:
+    """The `uniform` assignor. Topics with the same subscribers are divided together, those
+    with few subscribers first."""
     assigned: dict[str, list[TopicIdPartition]] = {member: [] for member in members}
-    read = _readers(members, topics)
-    for readers, together in sorted(read, key=lambda pair: (len(pair[0]), pair[0])):
-        partitions = [(topic, at) for topic in together for at in range(topics[topic])]
-        _distribute(partitions, {reader: members[reader].owned for reader in readers}, assigned)
+    topic_sets = _group_by_subscribers(members, topics)
+    for member_ids, topic_ids in sorted(topic_sets, key=lambda pair: (len(pair[0]), pair[0])):
+        partitions = [(topic, index) for topic in topic_ids for index in range(topics[topic])]
+        _distribute(
+            partitions, {member_id: members[member_id].owned for member_id in member_ids}, assigned
+        )
     return {member: frozenset(partitions) for member, partitions in assigned.items()}
 
 
-def _readers(
+def _group_by_subscribers(
     members: Mapping[str, Subscriber], topics: Mapping[UUID, int]
 ) -> list[tuple[list[str], list[UUID]]]:
     """Group topics by their subscribers. Returns pairs of sorted member ids and sorted topics."""
-    alike: dict[frozenset[UUID], list[str]] = {}
+    members_by_subscription: dict[frozenset[UUID], list[str]] = {}
     for member in sorted(members):
-        alike.setdefault(members[member].topics, []).append(member)
-    wanted_by: dict[UUID, list[frozenset[UUID]]] = {}
-    for subscription in alike:
+        members_by_subscription.setdefault(members[member].topics, []).append(member)
+    subscriptions_by_topic: dict[UUID, list[frozenset[UUID]]] = {}
+    for subscription in members_by_subscription:
         for topic in subscription & topics.keys():
-            wanted_by.setdefault(topic, []).append(subscription)
-    together: dict[tuple[frozenset[UUID], ...], list[UUID]] = {}
-    for topic in sorted(wanted_by, key=_ID_ORDER):
-        together.setdefault(tuple(wanted_by[topic]), []).append(topic)
+            subscriptions_by_topic.setdefault(topic, []).append(subscription)
+    topics_by_subscriptions: dict[tuple[frozenset[UUID], ...], list[UUID]] = {}
+    for topic in sorted(subscriptions_by_topic, key=_ID_ORDER):
+        topics_by_subscriptions.setdefault(tuple(subscriptions_by_topic[topic]), []).append(topic)
     return [
-        (sorted(chain.from_iterable(alike[subscription] for subscription in subscriptions)), read)
-        for subscriptions, read in together.items()
+        (
+            sorted(
+                chain.from_iterable(
+                    members_by_subscription[subscription] for subscription in subscriptions
+                )
+            ),
+            topic_ids,
+        )
+        for subscriptions, topic_ids in topics_by_subscriptions.items()
     ]
 
 
@@ -78,20 +89,22 @@ def _distribute(
 ) -> None:
     """Distribute the partitions of topics that have the same subscribers, keeping the members
     balanced."""
-    shared = frozenset(partitions)
-    keeps = {member: sorted(had & shared) for member, had in owned.items()}
+    partition_set = frozenset(partitions)
+    kept_by_member = {
+        member: sorted(previous & partition_set) for member, previous in owned.items()
+    }
     quotas = _quotas(
         len(partitions),
         {member: len(assigned[member]) for member in owned},
-        {member: len(kept) for member, kept in keeps.items()},
+        {member: len(kept) for member, kept in kept_by_member.items()},
     )
-    taken: set[TopicIdPartition] = set()
-    for member, kept in keeps.items():
-        kept = [partition for partition in kept if partition not in taken][: quotas[member]]
+    claimed: set[TopicIdPartition] = set()
+    for member, kept in kept_by_member.items():
+        kept = [partition for partition in kept if partition not in claimed][: quotas[member]]
         assigned[member] += kept
-        taken.update(kept)
+        claimed.update(kept)
         quotas[member] -= len(kept)
-    free = (partition for partition in partitions if partition not in taken)
+    free = (partition for partition in partitions if partition not in claimed)
     for member, quota in quotas.items():
         assigned[member] += [next(free) for _ in range(quota)]
 
@@ -100,21 +113,23 @@ def _quotas(count: int, loads: Mapping[str, int], kept: Mapping[str, int]) -> di
     """Decide how many of `count` more partitions each member gets. The least loaded members are
     filled up first, until all are equal. Any remainder goes to members that already owned some of
     these partitions."""
-    rising = sorted(loads, key=lambda member: loads[member])
-    total = level = left = at = 0
-    for at, member in enumerate(rising, 1):
+    by_load = sorted(loads, key=lambda member: loads[member])
+    total = level = remainder = filled_count = 0
+    for filled_count, member in enumerate(by_load, 1):
         total += loads[member]
-        level, left = divmod(total + count, at)
-        if at < len(rising) and level <= loads[rising[at]]:
+        level, remainder = divmod(total + count, filled_count)
+        if filled_count < len(by_load) and level <= loads[by_load[filled_count]]:
             break
-    rising = rising[:at]
-    quotas = dict.fromkeys(loads, 0) | {member: level - loads[member] for member in rising}
-    for member in sorted(rising, key=lambda member: -kept[member])[:left]:
+    by_load = by_load[:filled_count]
+    quotas = dict.fromkeys(loads, 0) | {member: level - loads[member] for member in by_load}
+    for member in sorted(by_load, key=lambda member: -kept[member])[:remainder]:
         quotas[member] += 1
     return quotas
 
 
-def ranges(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dict[str, Partitions]:
+def assign_range(
+    members: Mapping[str, Subscriber], topics: Mapping[UUID, int]
+) -> dict[str, Partitions]:
     """The `range` assignor. Static members come first, in the order of their instance ids, which a
     restart does not change (KAFKA-16944); then the others, by member id. If a topic's partitions
     cannot be divided equally, the first members get one more."""
@@ -124,40 +139,45 @@ def ranges(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dic
         return instance_id is None, instance_id or member
 
     assigned: dict[str, list[TopicIdPartition]] = {member: [] for member in members}
-    ranked = ((sorted(readers, key=rank), read) for readers, read in _readers(members, topics))
-    shares = ((topic, readers) for readers, read in ranked for topic in read)
-    for topic, readers in shares:
-        each_has, more = divmod(topics[topic], len(readers))
-        at = 0
-        for number, member in enumerate(readers):
-            end = at + each_has + (number < more)
-            assigned[member] += ((topic, partition) for partition in range(at, end))
-            at = end
+    ranked = (
+        (sorted(member_ids, key=rank), topic_ids)
+        for member_ids, topic_ids in _group_by_subscribers(members, topics)
+    )
+    subscribers_by_topic = (
+        (topic, member_ids) for member_ids, topic_ids in ranked for topic in topic_ids
+    )
+    for topic, member_ids in subscribers_by_topic:
+        quota, remainder = divmod(topics[topic], len(member_ids))
+        start = 0
+        for number, member in enumerate(member_ids):
+            end = start + quota + (number < remainder)
+            assigned[member] += ((topic, partition) for partition in range(start, end))
+            start = end
     return {member: frozenset(partitions) for member, partitions in assigned.items()}
 
 
-ASSIGNORS: Mapping[str, Assignor] = {"uniform": uniform, "range": ranges}
+ASSIGNORS: Mapping[str, Assignor] = {"uniform": assign_uniform, "range": assign_range}
 """Keyed by the names that members send."""
 
 
-def shared(
+def assign_shared(
     members: Mapping[str, frozenset[UUID]], topics: Mapping[UUID, int]
 ) -> dict[str, Partitions]:
     """The partitions of each member of a share group, by the topics that it subscribes to. All
     partitions have the same number of readers, and members nearly the same number of
     partitions."""
     assigned: dict[str, set[TopicIdPartition]] = {member: set() for member in members}
-    subscribers = {member: Subscriber(ids, NO_PARTITIONS) for member, ids in members.items()}
-    for readers, together in _readers(subscribers, topics):
-        partitions = [(topic, at) for topic in together for at in range(topics[topic])]
+    subscriber_by_id = {member: Subscriber(ids, NO_PARTITIONS) for member, ids in members.items()}
+    for member_ids, topic_ids in _group_by_subscribers(subscriber_by_id, topics):
+        partitions = [(topic, index) for topic in topic_ids for index in range(topics[topic])]
         if not partitions:
             continue
         count = len(partitions)
-        slots = -(-len(readers) // count) * count
-        readers.sort(key=lambda member: len(assigned[member]))
-        for at, member in enumerate(readers):
-            first = -(-slots * at // len(readers))
-            end = -(-slots * (at + 1) // len(readers))
+        slots = -(-len(member_ids) // count) * count
+        member_ids.sort(key=lambda member: len(assigned[member]))
+        for index, member in enumerate(member_ids):
+            first = -(-slots * index // len(member_ids))
+            end = -(-slots * (index + 1) // len(member_ids))
             assigned[member].update(partitions[slot % count] for slot in range(first, end))
     return {member: frozenset(partitions) for member, partitions in assigned.items()}
 
@@ -170,7 +190,7 @@ def metadata_hash(counts: Mapping[UUID, int]) -> int:
 
 
 def by_topic(partitions: Iterable[TopicIdPartition]) -> dict[UUID, list[int]]:
-    found: dict[UUID, list[int]] = {}
+    indexes_by_topic: dict[UUID, list[int]] = {}
     for topic, partition in sorted(partitions, key=lambda pair: (pair[0].int, pair[1])):
-        found.setdefault(topic, []).append(partition)
-    return found
+        indexes_by_topic.setdefault(topic, []).append(partition)
+    return indexes_by_topic

@@ -7,8 +7,8 @@
     Empty (initially, and after the last member leaves)
 
 JoinGroup and SyncGroup requests usually have to wait for other members. The caller passes a
-*ticket* with each request, which is an opaque object that identifies it. When the wait ends, the
-result's `delayed_responses` pair each ticket with its response.
+*handle* with each request, which is an opaque object that identifies it. When the wait ends, the
+result's `delayed_responses` pair each handle with its response.
 
 Each rebalance starts a new *generation* of the group. The group is written to the log once per
 generation, together with its assignments. New members are not stored before that, so they must
@@ -20,8 +20,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from broker.coordination.memory import ENTRY_BYTES
-from broker.coordination.result import CoordinatorResult, DelayedResponses, Ticket
-from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
+from broker.coordination.result import CoordinatorResult, DelayedResponses, RequestHandle
+from broker.groups.group import (
+    NEVER_MS,
+    Client,
+    Group,
+    GroupContext,
+    GroupKey,
+    GroupRecord,
+    GroupState,
+)
 from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.consumer_protocol import assignment, encode_assignment, subscribed_topics
@@ -61,9 +69,9 @@ class Member:
     protocols: tuple[tuple[str, bytes], ...]
     """The (assignor name, metadata) pairs that the member supports, in order of preference."""
     assignment: bytes = b""
-    joining: Ticket | None = None
+    pending_join: RequestHandle | None = None
     """The member's pending JoinGroup request."""
-    syncing: Ticket | None = None
+    pending_sync: RequestHandle | None = None
     """The member's pending SyncGroup request."""
     must_sync: bool = False
     """Whether the member has joined this generation but has not sent SyncGroup yet."""
@@ -90,7 +98,7 @@ class ClassicGroup(Group[Member]):
         self.protocol: str | None = None
         self.generation = 0
         self.leader: str | None = None
-        self._pending: dict[str, int] = {}
+        self._pending_members: dict[str, int] = {}
         """The expiry time of each member id that was issued but not yet used (KIP-394)."""
         self._phase_end_ms = NEVER_MS
         """When the rebalance stops waiting for missing JoinGroup or SyncGroup requests."""
@@ -102,13 +110,15 @@ class ClassicGroup(Group[Member]):
         """Whether the next generation gets an empty assignment (see `revoke_all`)."""
         self._records: list[GroupRecord] = []
         """The records collected so far for the current operation's result."""
-        self._delayed_responses: list[tuple[Ticket, JoinGroupResponse | SyncGroupResponse]] = []
+        self._delayed_responses: list[
+            tuple[RequestHandle, JoinGroupResponse | SyncGroupResponse]
+        ] = []
 
-    def _decision(self) -> CoordinatorResult[None]:
-        decision = CoordinatorResult(self._records, None, self._delayed_responses)
+    def _take_result(self) -> CoordinatorResult[None]:
+        result = CoordinatorResult(self._records, None, self._delayed_responses)
         self._records = []
         self._delayed_responses = []
-        return decision
+        return result
 
     # Persistence.
 
@@ -120,22 +130,26 @@ class ClassicGroup(Group[Member]):
         self.generation = value.generation
         self.leader = value.leader
         self.state_since_ms = value.current_state_timestamp
-        known = self.members
+        previous_members = self.members
         self.members = {}
-        self.static = {}
+        self.static_members = {}
         for stored in value.members:
-            member = known.get(stored.member_id) or _restored(stored, value.protocol or "")
+            member = previous_members.get(stored.member_id) or _restore_member(
+                stored, value.protocol or ""
+            )
             member.assignment = stored.assignment
             self.members[member.member_id] = member
             if member.instance_id is not None:
-                self.static[member.instance_id] = member.member_id
+                self.static_members[member.instance_id] = member.member_id
         self.state = GroupState.STABLE if self.members else GroupState.EMPTY
         self._phase_end_ms = NEVER_MS
 
     def tombstones(self) -> list[GroupRecord]:
         return [(GroupKey(CLASSIC_GROUP, self.group_id), None)]
 
-    def record(self, now: Now, assignments: Mapping[str, bytes] | None = None) -> GroupRecord:
+    def record(
+        self, context: GroupContext, assignments: Mapping[str, bytes] | None = None
+    ) -> GroupRecord:
         """Build the record that stores this group, by default with its current assignments."""
         members = [
             ClassicMemberValue(
@@ -157,21 +171,21 @@ class ClassicGroup(Group[Member]):
             generation=self.generation,
             protocol=self.protocol,
             leader=self.leader,
-            current_state_timestamp=now.wall_ms,
+            current_state_timestamp=context.wall_ms,
             members=members,
         )
         return GroupKey(CLASSIC_GROUP, self.group_id), value
 
-    def resume(self, now: Now) -> None:
+    def resume(self, context: GroupContext) -> None:
         """Restart the members' session timers after the group has been loaded.
 
         A group with members but no leader was just converted from the consumer protocol, so it also
         starts a rebalance.
         """
         for member in self.members.values():
-            self._extend_session(member, now)
+            self._extend_session(member, context)
         if self.members and self.leader is None:
-            self._begin_rebalance(now)
+            self._begin_rebalance(context)
 
     # Requests.
 
@@ -179,8 +193,8 @@ class ClassicGroup(Group[Member]):
         self,
         request: JoinGroupRequest,
         client: Client,
-        ticket: Ticket,
-        now: Now,
+        handle: RequestHandle,
+        context: GroupContext,
         *,
         new_id: str,
         version: int,
@@ -197,26 +211,28 @@ class ClassicGroup(Group[Member]):
         """
         member_id = request.member_id
         instance_id = request.group_instance_id
-        is_new = not member_id or member_id in self._pending
-        if is_new and instance_id not in self.static:
-            self._check_size(member_id, now)
-        self._check_protocols(request)
+        is_new = not member_id or member_id in self._pending_members
+        if is_new and instance_id not in self.static_members:
+            self._check_size(member_id, context)
+        self._check_join_protocols(request)
         if not is_new:
-            self._join_again(self.member(member_id, instance_id), request, ticket, now)
-            return self._decision()
-        replaced = self.static.get(instance_id) if instance_id is not None else None
+            self._rejoin(self.member(member_id, instance_id), request, handle, context)
+            return self._take_result()
+        replaced_id = self.static_members.get(instance_id) if instance_id is not None else None
         if not member_id and instance_id is None and version >= ID_REQUIRED_VERSION:
-            self._pending[new_id] = now.ms + request.session_timeout_ms
+            self._pending_members[new_id] = context.now_ms + request.session_timeout_ms
             self._delayed_responses.append(
-                (ticket, refused_join(ErrorCode.MEMBER_ID_REQUIRED, new_id))
+                (handle, join_error_response(ErrorCode.MEMBER_ID_REQUIRED, new_id))
             )
-            return self._decision()
-        self._pending.pop(member_id, None)
-        if replaced is not None:
-            member = self.members[replaced]
-            response = self._replace(member, new_id, request, client, ticket, version, now)
-            decision = self._decision()
-            return CoordinatorResult(decision.records, response, decision.delayed_responses)
+            return self._take_result()
+        self._pending_members.pop(member_id, None)
+        if replaced_id is not None:
+            member = self.members[replaced_id]
+            response = self._replace_static_member(
+                member, new_id, request, client, handle, version, context
+            )
+            result = self._take_result()
+            return CoordinatorResult(result.records, response, result.delayed_responses)
         member = Member(
             member_id=member_id or new_id,
             instance_id=instance_id,
@@ -224,18 +240,18 @@ class ClassicGroup(Group[Member]):
             session_timeout_ms=request.session_timeout_ms,
             rebalance_timeout_ms=_rebalance_timeout_ms(request),
             protocols=_protocols(request),
-            joining=ticket,
+            pending_join=handle,
         )
         self.members[member.member_id] = member
         if instance_id is not None:
-            self.static[instance_id] = member.member_id
+            self.static_members[instance_id] = member.member_id
         self.protocol_type = request.protocol_type
         self._has_grown = True
-        self._rebalance(now)
-        return self._decision()
+        self._rebalance(context)
+        return self._take_result()
 
     def sync(
-        self, request: SyncGroupRequest, ticket: Ticket, now: Now
+        self, request: SyncGroupRequest, handle: RequestHandle, context: GroupContext
     ) -> CoordinatorResult[SyncGroupResponse | None]:
         """Handle SyncGroup, with which a member asks for its assignment.
 
@@ -247,28 +263,28 @@ class ClassicGroup(Group[Member]):
         """
         member = self.member(request.member_id, request.group_instance_id)
         self._check_generation(request.generation_id)
-        self._check_protocol(request)
+        self._check_sync_protocol(request)
         if self.state is GroupState.PREPARING:
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is preparing to rebalance")
-        self._extend_session(member, now)
+        self._extend_session(member, context)
         self._fail_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
-        member.syncing = ticket
+        member.pending_sync = handle
         member.must_sync = False
         if self.state is GroupState.COMPLETING and member.member_id == self.leader:
             assignments = {sent.member_id: sent.assignment for sent in request.assignments}
             if self._assigns_nothing:
                 assignments = dict.fromkeys(self.members, encode_assignment(()))
                 self._assigns_nothing = False
-            self._records.append(self.record(now, assignments))
-        return self._decision()
+            self._records.append(self.record(context, assignments))
+        return self._take_result()
 
-    def on_written(self, code: ErrorCode, now: Now) -> DelayedResponses:
+    def on_written(self, code: ErrorCode, context: GroupContext) -> DelayedResponses:
         """Send waiting members their assignments, or rebalance again if the write failed."""
-        waiting = [member for member in self.members.values() if member.syncing is not None]
+        waiting = [member for member in self.members.values() if member.pending_sync is not None]
         if code is not ErrorCode.NONE and waiting:
             for member in waiting:
                 self._fail_sync(member, code)
-            self._rebalance(now)
+            self._rebalance(context)
         elif self.state is GroupState.STABLE:
             for member in waiting:
                 response = SyncGroupResponse(
@@ -276,12 +292,14 @@ class ClassicGroup(Group[Member]):
                     protocol_name=self.protocol,
                     assignment=member.assignment,
                 )
-                self._delayed_responses.append((member.syncing, response))
-                member.syncing = None
-                self._extend_session(member, now)
-        return self._decision().delayed_responses
+                self._delayed_responses.append((member.pending_sync, response))
+                member.pending_sync = None
+                self._extend_session(member, context)
+        return self._take_result().delayed_responses
 
-    def heartbeat(self, member_id: str, instance_id: str | None, generation: int, now: Now) -> None:
+    def heartbeat(
+        self, member_id: str, instance_id: str | None, generation: int, context: GroupContext
+    ) -> None:
         """Handle Heartbeat by extending the member's session.
 
         Raises:
@@ -289,7 +307,7 @@ class ClassicGroup(Group[Member]):
         """
         member = self.member(member_id, instance_id)
         self._check_generation(generation)
-        self._extend_session(member, now)
+        self._extend_session(member, context)
         if self.state is GroupState.PREPARING:
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is preparing to rebalance")
 
@@ -298,7 +316,7 @@ class ClassicGroup(Group[Member]):
         member_id: str,
         instance_id: str | None,
         epoch: int,
-        now: Now,
+        context: GroupContext,
         *_: object,
         **__: object,
     ) -> None:
@@ -306,24 +324,26 @@ class ClassicGroup(Group[Member]):
         self._check_generation(epoch)
         if self.state is GroupState.COMPLETING:
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is completing a rebalance")
-        self._extend_session(member, now)
+        self._extend_session(member, context)
 
-    def leave(self, member_id: str, instance_id: str | None, now: Now) -> CoordinatorResult[None]:
+    def leave(
+        self, member_id: str, instance_id: str | None, context: GroupContext
+    ) -> CoordinatorResult[None]:
         """Handle LeaveGroup by removing the member and rebalancing.
 
         Raises:
             ApiError: There is no such member.
         """
-        if member_id in self._pending:
-            del self._pending[member_id]
-            self._complete_if_all_joined(now)
-            return self._decision()
+        if member_id in self._pending_members:
+            del self._pending_members[member_id]
+            self._complete_if_all_joined(context)
+            return self._take_result()
         if instance_id is not None and not member_id:
-            member_id = self.static.get(instance_id, "")
-        self._remove([self.member(member_id, instance_id)], now)
-        return self._decision()
+            member_id = self.static_members.get(instance_id, "")
+        self._remove([self.member(member_id, instance_id)], context)
+        return self._take_result()
 
-    def revoke_all(self, now: Now) -> CoordinatorResult[None]:
+    def revoke_all(self, context: GroupContext) -> CoordinatorResult[None]:
         """Force a rebalance that revokes all partitions, for tests. The group must have members.
 
         In a normal rebalance, members with a cooperative assignor (KIP-429) keep their partitions.
@@ -333,8 +353,8 @@ class ClassicGroup(Group[Member]):
         self._assigns_nothing = "cooperative" in (self.protocol or "") and any(
             assignment(member.assignment) for member in self.members.values()
         )
-        self._rebalance(now)
-        return self._decision()
+        self._rebalance(context)
+        return self._take_result()
 
     # Time.
 
@@ -343,41 +363,47 @@ class ClassicGroup(Group[Member]):
         """The earliest time at which `on_timer` may have something to do."""
         return min(
             self._phase_end_ms,
-            min(self._pending.values(), default=NEVER_MS),
+            min(self._pending_members.values(), default=NEVER_MS),
             min((_deadline_ms(member) for member in self.members.values()), default=NEVER_MS),
         )
 
-    def on_timer(self, now: Now) -> CoordinatorResult[None]:
-        late = [member_id for member_id, until_ms in self._pending.items() if until_ms <= now.ms]
-        for member_id in late:
-            del self._pending[member_id]
-        silent = [member for member in self.members.values() if _deadline_ms(member) <= now.ms]
-        if silent:
-            self._remove(silent, now)
-        elif late:
-            self._complete_if_all_joined(now)
-        if self._phase_end_ms <= now.ms:
-            self._end_phase(now)
-        return self._decision()
+    def on_timer(self, context: GroupContext) -> CoordinatorResult[None]:
+        expired_ids = [
+            member_id
+            for member_id, deadline_ms in self._pending_members.items()
+            if deadline_ms <= context.now_ms
+        ]
+        for member_id in expired_ids:
+            del self._pending_members[member_id]
+        expired_members = [
+            member for member in self.members.values() if _deadline_ms(member) <= context.now_ms
+        ]
+        if expired_members:
+            self._remove(expired_members, context)
+        elif expired_ids:
+            self._complete_if_all_joined(context)
+        if self._phase_end_ms <= context.now_ms:
+            self._end_phase(context)
+        return self._take_result()
 
-    def _end_phase(self, now: Now) -> None:
+    def _end_phase(self, context: GroupContext) -> None:
         if self.state is GroupState.COMPLETING:
             self._phase_end_ms = NEVER_MS
-            self._remove([member for member in self.members.values() if member.must_sync], now)
+            self._remove([member for member in self.members.values() if member.must_sync], context)
         elif self._has_grown and self._extension_ms > 0:
-            delay_ms = min(now.limits.initial_delay_ms, self._extension_ms)
+            delay_ms = min(context.limits.initial_delay_ms, self._extension_ms)
             self._extension_ms -= delay_ms
             self._has_grown = False
-            self._phase_end_ms = now.ms + delay_ms
+            self._phase_end_ms = context.now_ms + delay_ms
         else:
-            self._complete_join(now)
+            self._complete_join(context)
 
     # Lookups.
 
     @property
     def size_bytes(self) -> int:
         """The estimated memory used by the members and by the pending member ids."""
-        members = sum(
+        members_bytes = sum(
             ENTRY_BYTES
             + len(member.client.client_id)
             + len(member.member_id)
@@ -386,7 +412,7 @@ class ClassicGroup(Group[Member]):
             + len(member.assignment)
             for member in self.members.values()
         )
-        return members + ENTRY_BYTES * len(self._pending)
+        return members_bytes + ENTRY_BYTES * len(self._pending_members)
 
     def added_bytes(self, request: SyncGroupRequest) -> int:
         """How much memory the assignments in this request would add."""
@@ -413,35 +439,41 @@ class ClassicGroup(Group[Member]):
         for member in self.members.values():
             self._fail_join(member, code)
             self._fail_sync(member, code)
-        return self._decision().delayed_responses
+        return self._take_result().delayed_responses
 
     # Internals.
 
-    def _join_again(
-        self, member: Member, request: JoinGroupRequest, ticket: Ticket, now: Now
+    def _rejoin(
+        self,
+        member: Member,
+        request: JoinGroupRequest,
+        handle: RequestHandle,
+        context: GroupContext,
     ) -> None:
-        is_same = member.protocols == _protocols(request)
-        knows_all = self.state is GroupState.COMPLETING or (
+        has_same_protocols = member.protocols == _protocols(request)
+        is_generation_current = self.state is GroupState.COMPLETING or (
             self.state is GroupState.STABLE and member.member_id != self.leader
         )
-        if is_same and knows_all:  # A retry, probably because the response was lost.
-            self._extend_session(member, now)
-            self._delayed_responses.append((ticket, self._joined(member)))
+        if (
+            has_same_protocols and is_generation_current
+        ):  # A retry, probably because the response was lost.
+            self._extend_session(member, context)
+            self._delayed_responses.append((handle, self._join_response(member)))
             return
-        self._update(member, request)
+        self._update_member(member, request)
         self._fail_join(member, ErrorCode.REBALANCE_IN_PROGRESS)
-        member.joining = ticket
-        self._rebalance(now)
+        member.pending_join = handle
+        self._rebalance(context)
 
-    def _replace(
+    def _replace_static_member(
         self,
         member: Member,
         new_id: str,
         request: JoinGroupRequest,
         client: Client,
-        ticket: Ticket,
+        handle: RequestHandle,
         version: int,
-        now: Now,
+        context: GroupContext,
     ) -> JoinGroupResponse | None:
         """Give a restarted static member a new member id, and keep its assignment.
 
@@ -454,39 +486,41 @@ class ClassicGroup(Group[Member]):
         self._fail_sync(member, ErrorCode.FENCED_INSTANCE_ID)
         member.member_id = new_id
         member.client = client
-        self._update(member, request)
+        self._update_member(member, request)
         self.members = {member.member_id: member for member in self.members.values()}
-        self.static[request.group_instance_id or ""] = new_id
+        self.static_members[request.group_instance_id or ""] = new_id
         if was_leader:
             self.leader = new_id
         if self.state is GroupState.STABLE and self.choose_protocol() == self.protocol:
-            self._extend_session(member, now)
-            joined = self._joined(member)
+            self._extend_session(member, context)
+            response = self._join_response(member)
             if was_leader and version >= SKIP_ASSIGNMENT_VERSION:
-                joined.skip_assignment = True
+                response.skip_assignment = True
             elif was_leader:  # Hide its leadership, or it would compute a new assignment.
-                joined.leader = old_id
-                joined.members = []
-            self._records.append(self.record(now))
-            return joined
-        member.joining = ticket
-        self._rebalance(now)
+                response.leader = old_id
+                response.members = []
+            self._records.append(self.record(context))
+            return response
+        member.pending_join = handle
+        self._rebalance(context)
         return None
 
-    def _update(self, member: Member, request: JoinGroupRequest) -> None:
+    def _update_member(self, member: Member, request: JoinGroupRequest) -> None:
         member.protocols = _protocols(request)
         member.session_timeout_ms = request.session_timeout_ms
         member.rebalance_timeout_ms = _rebalance_timeout_ms(request)
 
-    def _check_size(self, member_id: str, now: Now) -> None:
-        others = len(self.members) + len(self._pending) - (member_id in self._pending)
-        if others >= now.limits.size_max:
+    def _check_size(self, member_id: str, context: GroupContext) -> None:
+        other_count = (
+            len(self.members) + len(self._pending_members) - (member_id in self._pending_members)
+        )
+        if other_count >= context.limits.size_max:
             raise ApiError(
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
-                f"the group is full: group.max.size is {now.limits.size_max}",
+                f"the group is full: group.max.size is {context.limits.size_max}",
             )
 
-    def _check_protocols(self, request: JoinGroupRequest) -> None:
+    def _check_join_protocols(self, request: JoinGroupRequest) -> None:
         """Check that the joining member shares an assignor with every current member.
 
         A member that rejoins is also compared with its own previous list of assignors. As in Kafka,
@@ -496,8 +530,8 @@ class ClassicGroup(Group[Member]):
         common = set(dict(_protocols(request)))
         for member in self.members.values():
             common &= set(dict(member.protocols))
-        is_type = not self.members or request.protocol_type == self.protocol_type
-        if not request.protocol_type or not common or not is_type:
+        has_same_type = not self.members or request.protocol_type == self.protocol_type
+        if not request.protocol_type or not common or not has_same_type:
             raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
                 "no protocol in common with the other members",
@@ -509,7 +543,7 @@ class ClassicGroup(Group[Member]):
                 ErrorCode.ILLEGAL_GENERATION, f"the current generation is {self.generation}"
             )
 
-    def _check_protocol(self, request: SyncGroupRequest) -> None:
+    def _check_sync_protocol(self, request: SyncGroupRequest) -> None:
         for sent, current in (
             (request.protocol_type, self.protocol_type),
             (request.protocol_name, self.protocol),
@@ -519,46 +553,54 @@ class ClassicGroup(Group[Member]):
                     ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"expected {current}, got {sent}"
                 )
 
-    def _extend_session(self, member: Member, now: Now) -> None:
-        member.deadline_ms = now.ms + member.session_timeout_ms
+    def _extend_session(self, member: Member, context: GroupContext) -> None:
+        member.deadline_ms = context.now_ms + member.session_timeout_ms
 
-    def _rebalance(self, now: Now) -> None:
+    def _rebalance(self, context: GroupContext) -> None:
         """Begin a rebalance, unless one is in progress: all members have to join again."""
         if self.state is not GroupState.PREPARING:
-            self._begin_rebalance(now)
-            if self._phase_end_ms <= now.ms:
-                self._complete_join(now)
+            self._begin_rebalance(context)
+            if self._phase_end_ms <= context.now_ms:
+                self._complete_join(context)
                 return
-        self._complete_if_all_joined(now)
+        self._complete_if_all_joined(context)
 
-    def _begin_rebalance(self, now: Now) -> None:
+    def _begin_rebalance(self, context: GroupContext) -> None:
         for member in self.members.values():
             self._fail_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
         longest_ms = max(member.rebalance_timeout_ms for member in self.members.values())
-        self._phase_end_ms = now.ms + longest_ms
+        self._phase_end_ms = context.now_ms + longest_ms
         self._extension_ms = 0
         if self.state is GroupState.EMPTY:
-            delay_ms = min(now.limits.initial_delay_ms, longest_ms)
-            self._phase_end_ms = now.ms + delay_ms
+            delay_ms = min(context.limits.initial_delay_ms, longest_ms)
+            self._phase_end_ms = context.now_ms + delay_ms
             self._extension_ms = longest_ms - delay_ms
             self._has_grown = False
         self.state = GroupState.PREPARING
 
-    def _complete_if_all_joined(self, now: Now) -> None:
-        if self.state is not GroupState.PREPARING or self._extension_ms > 0 or self._pending:
+    def _complete_if_all_joined(self, context: GroupContext) -> None:
+        if (
+            self.state is not GroupState.PREPARING
+            or self._extension_ms > 0
+            or self._pending_members
+        ):
             return
-        if all(member.joining is not None for member in self.members.values()):
-            self._complete_join(now)
+        if all(member.pending_join is not None for member in self.members.values()):
+            self._complete_join(context)
 
-    def _complete_join(self, now: Now) -> None:
+    def _complete_join(self, context: GroupContext) -> None:
         """Begin the next generation with the members that have joined, and with static members."""
-        absent = [e for e in self.members.values() if e.joining is None and e.instance_id is None]
+        absent = [
+            candidate
+            for candidate in self.members.values()
+            if candidate.pending_join is None and candidate.instance_id is None
+        ]
         for member in absent:
-            self._forget(member)
-        joined = [member for member in self.members.values() if member.joining is not None]
+            self._drop_member(member)
+        joined = [member for member in self.members.values() if member.pending_join is not None]
         if self.members and not joined:
             longest_ms = max(member.rebalance_timeout_ms for member in self.members.values())
-            self._phase_end_ms = now.ms + longest_ms
+            self._phase_end_ms = context.now_ms + longest_ms
             return
         self._phase_end_ms = NEVER_MS
         self._extension_ms = 0
@@ -567,19 +609,19 @@ class ClassicGroup(Group[Member]):
             self.protocol = self.leader = None
             self._assigns_nothing = False
             self.state = GroupState.EMPTY
-            self._records.append(self.record(now))
+            self._records.append(self.record(context))
             return
         if self.leader not in {member.member_id for member in joined}:
             self.leader = joined[0].member_id
         self.protocol = self.choose_protocol()
         self.state = GroupState.COMPLETING
-        self._phase_end_ms = now.ms + max(member.rebalance_timeout_ms for member in joined)
+        self._phase_end_ms = context.now_ms + max(member.rebalance_timeout_ms for member in joined)
         for member in joined:
-            ticket = member.joining
-            member.joining = None
+            handle = member.pending_join
+            member.pending_join = None
             member.must_sync = True
-            self._extend_session(member, now)
-            self._delayed_responses.append((ticket, self._joined(member)))
+            self._extend_session(member, context)
+            self._delayed_responses.append((handle, self._join_response(member)))
 
     def choose_protocol(self) -> str:
         """Choose an assignor. Each member votes for its favourite among those that all support."""
@@ -592,35 +634,39 @@ class ClassicGroup(Group[Member]):
         )
         return votes.most_common(1)[0][0]
 
-    def _remove(self, members: list[Member], now: Now) -> None:
+    def _remove(self, members: list[Member], context: GroupContext) -> None:
         for member in members:
-            self._forget(member)
+            self._drop_member(member)
         if not members:
             return
         if self.members:
-            self._rebalance(now)
-        elif self.state is not GroupState.PREPARING or not self._pending:
-            self._complete_join(now)
+            self._rebalance(context)
+        elif self.state is not GroupState.PREPARING or not self._pending_members:
+            self._complete_join(context)
 
-    def _forget(self, member: Member) -> None:
+    def _drop_member(self, member: Member) -> None:
         self._fail_join(member, ErrorCode.UNKNOWN_MEMBER_ID)
         self._fail_sync(member, ErrorCode.UNKNOWN_MEMBER_ID)
         del self.members[member.member_id]
         if member.instance_id is not None:
-            del self.static[member.instance_id]
+            del self.static_members[member.instance_id]
 
     def _fail_join(self, member: Member, error: ErrorCode) -> None:
-        if member.joining is not None:
-            self._delayed_responses.append((member.joining, refused_join(error, member.member_id)))
-            member.joining = None
+        if member.pending_join is not None:
+            self._delayed_responses.append(
+                (member.pending_join, join_error_response(error, member.member_id))
+            )
+            member.pending_join = None
 
     def _fail_sync(self, member: Member, error: ErrorCode) -> None:
-        if member.syncing is not None:
-            self._delayed_responses.append((member.syncing, SyncGroupResponse(error_code=error)))
-            member.syncing = None
+        if member.pending_sync is not None:
+            self._delayed_responses.append(
+                (member.pending_sync, SyncGroupResponse(error_code=error))
+            )
+            member.pending_sync = None
 
-    def _joined(self, member: Member) -> JoinGroupResponse:
-        leads = member.member_id == self.leader
+    def _join_response(self, member: Member) -> JoinGroupResponse:
+        is_leader = member.member_id == self.leader
         return JoinGroupResponse(
             generation_id=self.generation,
             protocol_type=self.protocol_type,
@@ -633,12 +679,12 @@ class ClassicGroup(Group[Member]):
                     group_instance_id=member.instance_id,
                     metadata=member.metadata(self.protocol),
                 )
-                for member in (self.members.values() if leads else ())
+                for member in (self.members.values() if is_leader else ())
             ],
         )
 
 
-def _restored(stored: ClassicMemberValue, protocol: str) -> Member:
+def _restore_member(stored: ClassicMemberValue, protocol: str) -> Member:
     return Member(
         member_id=stored.member_id,
         instance_id=stored.group_instance_id,
@@ -649,14 +695,14 @@ def _restored(stored: ClassicMemberValue, protocol: str) -> Member:
     )
 
 
-def refused_join(code: ErrorCode, member_id: str) -> JoinGroupResponse:
+def join_error_response(code: ErrorCode, member_id: str) -> JoinGroupResponse:
     # Versions that do not allow null send "" instead (`is_null_empty` in JoinGroupResponse).
     return JoinGroupResponse(error_code=code, protocol_name=None, member_id=member_id)
 
 
 def _deadline_ms(member: Member) -> int:
-    waits = member.joining is not None or member.syncing is not None
-    return NEVER_MS if waits else member.deadline_ms
+    is_waiting = member.pending_join is not None or member.pending_sync is not None
+    return NEVER_MS if is_waiting else member.deadline_ms
 
 
 def _protocols(request: JoinGroupRequest) -> tuple[tuple[str, bytes], ...]:

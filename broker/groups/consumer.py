@@ -23,7 +23,7 @@ from typing import Any
 from uuid import UUID
 
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
-from broker.coordination.result import CoordinatorResult, DelayedResponses, Ticket
+from broker.coordination.result import CoordinatorResult, DelayedResponses, RequestHandle
 from broker.groups import topic_patterns
 from broker.groups.assignors import (
     ASSIGNORS,
@@ -52,13 +52,13 @@ from broker.groups.group import (
     NEVER_MS,
     Client,
     Group,
+    GroupContext,
     GroupKey,
     GroupRecord,
     GroupState,
-    Now,
 )
 from broker.groups.target_assignment import AssignmentInputs, Subscription, TargetAssignments
-from broker.groups.topic_patterns import EVERYTHING, TopicPatterns, VisibleTopics
+from broker.groups.topic_patterns import ALL_TOPICS_VISIBLE, TopicPatterns, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
 from klamm.metadata.image import TopicsImage
@@ -88,13 +88,13 @@ If the group's members and partitions add up to n, it gets a new assignment at m
 `n / SIZE_PER_MS` milliseconds.
 """
 
-DIFFERENT_NAMES_MAX = 40_000
+DISTINCT_NAMES_MAX = 40_000
 """The maximum number of distinct topic names across all members, whether or not the topics exist.
 
 An assignment sorts them, and ConsumerGroupDescribe authorizes them, in one step.
 """
 
-JOINING = CurrentAssignment()
+INITIAL_ASSIGNMENT = CurrentAssignment()
 NO_TOPICS = TopicsImage()
 
 Change = tuple[int, str, object | None]
@@ -106,10 +106,10 @@ class _LastAssignment:
     """In-memory details of the most recent target assignment computation."""
 
     topics: TopicsImage = NO_TOPICS
-    visible: VisibleTopics = EVERYTHING
+    visible_topics: VisibleTopics = ALL_TOPICS_VISIBLE
     """The topics that the requesting member was authorized to see when the target was computed."""
     is_written: bool = False
-    again_ms: int = 0
+    not_before_ms: int = 0
     """The earliest time at which the assignment may be recomputed."""
     is_revoking: bool = False
     """Whether `revoke_all` is holding back new assignments until every partition is revoked."""
@@ -128,15 +128,15 @@ class ConsumerGroup(Group[MemberValue]):
         self.assignment_epoch = FIRST_EPOCH
         """The group epoch for which the target assignment was computed."""
         self.targets: dict[str, Partitions] = {}
-        self.current: dict[str, CurrentAssignment] = {}
+        self.current_assignments: dict[str, CurrentAssignment] = {}
         self._owners: dict[TopicIdPartition, str] = {}
 
         # The remaining fields are kept only in memory.
-        self._sessions: dict[str, int] = {}
+        self._session_deadlines: dict[str, int] = {}
         """Each member's deadline for its next heartbeat."""
-        self._revocations: dict[str, int] = {}
+        self._revocation_deadlines: dict[str, int] = {}
         """Each member's deadline for confirming that it has revoked partitions."""
-        self._last = _LastAssignment()
+        self._last_assignment = _LastAssignment()
         self.patterns = TopicPatterns()
         self.assignments = TargetAssignments()
 
@@ -154,32 +154,34 @@ class ConsumerGroup(Group[MemberValue]):
         elif kind == TARGET:
             _put(self.targets, member_id, value)
         elif kind == CURRENT:
-            before = self.current.get(member_id, JOINING)
-            after = value or JOINING
+            before = self.current_assignments.get(member_id, INITIAL_ASSIGNMENT)
+            after = value or INITIAL_ASSIGNMENT
             for partition in (before.assigned | before.revoking) - after.assigned - after.revoking:
                 if self._owners.get(partition) == member_id:
                     del self._owners[partition]
             self._owners |= dict.fromkeys(after.assigned | after.revoking, member_id)
-            _put(self.current, member_id, value)
+            _put(self.current_assignments, member_id, value)
         elif kind == MEMBER:
             existing = self.members.get(member_id)
             if (
                 existing
                 and existing.instance_id
-                and self.static.get(existing.instance_id) == member_id
+                and self.static_members.get(existing.instance_id) == member_id
             ):
-                del self.static[existing.instance_id]
+                del self.static_members[existing.instance_id]
             if value is not None and value.instance_id is not None:
-                self.static[value.instance_id] = member_id
+                self.static_members[value.instance_id] = member_id
             _put(self.members, member_id, value)
             if value is None:
-                self._sessions.pop(member_id, None)
-                self._revocations.pop(member_id, None)
+                self._session_deadlines.pop(member_id, None)
+                self._revocation_deadlines.pop(member_id, None)
 
     def tombstones(self) -> list[GroupRecord]:
         kinds = (CURRENT, TARGET, MEMBER)
-        of_members = [(kind, member_id, None) for member_id in self.members for kind in kinds]
-        return self._records([*of_members, (ASSIGNMENT, "", None), (GROUP, "", None)])
+        member_tombstones = [
+            (kind, member_id, None) for member_id in self.members for kind in kinds
+        ]
+        return self._records([*member_tombstones, (ASSIGNMENT, "", None), (GROUP, "", None)])
 
     @property
     def has_only_classic_members(self) -> bool:
@@ -187,10 +189,10 @@ class ConsumerGroup(Group[MemberValue]):
         return bool(members) and all(member.classic_member_metadata for member in members)
 
     def _records(self, changes: Iterable[Change]) -> list[GroupRecord]:
-        last = {GroupKey(kind, self.group_id, name): value for kind, name, value in changes}
-        return list(last.items())
+        value_by_key = {GroupKey(kind, self.group_id, name): value for kind, name, value in changes}
+        return list(value_by_key.items())
 
-    def after(self, changes: Collection[Change]) -> "ConsumerGroup":
+    def with_changes(self, changes: Collection[Change]) -> "ConsumerGroup":
         """Return the group as it would be after `changes`, without modifying this object."""
         if not changes:
             return self
@@ -212,7 +214,7 @@ class ConsumerGroup(Group[MemberValue]):
             return GroupState.ASSIGNING
         is_done = all(
             current.state is MemberState.STABLE and current.epoch == self.assignment_epoch
-            for current in self.current.values()
+            for current in self.current_assignments.values()
         )
         return GroupState.STABLE if is_done else GroupState.RECONCILING
 
@@ -226,7 +228,8 @@ class ConsumerGroup(Group[MemberValue]):
             + len(member.rack_id or "")
             + sum(len(topic) + PARTITION_BYTES for topic in member.subscribed_topic_names)
             + sum(len(protocol.metadata) for protocol in _protocols(member))
-            + PARTITION_BYTES * len(self.current.get(member_id, JOINING).assigned)
+            + PARTITION_BYTES
+            * len(self.current_assignments.get(member_id, INITIAL_ASSIGNMENT).assigned)
             for member_id, member in self.members.items()
         )
 
@@ -242,7 +245,7 @@ class ConsumerGroup(Group[MemberValue]):
         expression has yet to be matched, as after a load."""
         patterns = {member.subscribed_topic_regex for member in self.members.values()}
         patterns.discard(None)
-        unmatched = patterns - self.patterns.matches(self._last.visible).keys()
+        unmatched = patterns - self.patterns.matches(self._last_assignment.visible_topics).keys()
         if unmatched or (patterns and self.patterns.is_pending):
             return topics
         return topics & self._subscribed_names()
@@ -250,7 +253,7 @@ class ConsumerGroup(Group[MemberValue]):
     # Requests of the consumer protocol.
 
     def consumer_heartbeat(
-        self, request: ConsumerGroupHeartbeatRequest, client: Client, now: Now
+        self, request: ConsumerGroupHeartbeatRequest, client: Client, context: GroupContext
     ) -> CoordinatorResult[ConsumerGroupHeartbeatResponse]:
         """Handle a ConsumerGroupHeartbeat request that has already passed `validate`.
 
@@ -267,22 +270,32 @@ class ConsumerGroup(Group[MemberValue]):
         self._check_pattern(request.subscribed_topic_regex)
         owned = None
         if request.topic_partitions is not None:
-            owned = _pairs((topic.topic_id, topic.partitions) for topic in request.topic_partitions)
-        if joins := epoch == JOIN_EPOCH:
-            known_id, member = self._joining(member_id, request.instance_id, client, now)
+            owned = _to_partitions(
+                (topic.topic_id, topic.partitions) for topic in request.topic_partitions
+            )
+        if is_joining := epoch == JOIN_EPOCH:
+            known_id, member = self._find_or_create_member(
+                member_id, request.instance_id, client, context
+            )
         else:
             known_id = member_id
             member = self.member(member_id, request.instance_id)
             _check_epoch(self._current(member_id), epoch, owned)
-        member = _updated(member, request)
-        records, current = self._advance(member_id, known_id, member, owned, now, joins=joins)
-        says_all = request.rebalance_timeout_ms >= 0 and _subscribes(request) and owned is not None
-        is_new = joins or current.assigned != self._current(member_id).assigned
+        member = _apply_heartbeat(member, request)
+        records, current = self._advance(
+            member_id, known_id, member, owned, context, is_joining=is_joining
+        )
+        is_full_request = (
+            request.rebalance_timeout_ms >= 0 and _has_subscription(request) and owned is not None
+        )
+        has_new_assignment = is_joining or current.assigned != self._current(member_id).assigned
         response = ConsumerGroupHeartbeatResponse(
             member_id=member_id,
             member_epoch=current.epoch,
-            heartbeat_interval_ms=now.limits.heartbeat_interval_ms,
-            assignment=_assignment(current.assigned) if says_all or is_new else None,
+            heartbeat_interval_ms=context.limits.heartbeat_interval_ms,
+            assignment=_assignment(current.assigned)
+            if is_full_request or has_new_assignment
+            else None,
         )
         return CoordinatorResult(records, response)
 
@@ -291,9 +304,9 @@ class ConsumerGroup(Group[MemberValue]):
         member_id: str,
         instance_id: str | None,
         epoch: int,
-        now: Now,
+        context: GroupContext,
         partitions: Iterable[TopicIdPartition],
-        is_old: bool,
+        is_classic_version: bool,
     ) -> None:
         """Check that a member may commit offsets with this epoch.
 
@@ -304,19 +317,21 @@ class ConsumerGroup(Group[MemberValue]):
         member = self.member(member_id, None)
         current = self._current(member_id)
         is_classic = member.classic_member_metadata is not None
-        if is_old and not is_classic:
+        if is_classic_version and not is_classic:
             why = "members using the consumer protocol require a newer version of OffsetCommit"
             raise ApiError(ErrorCode.UNSUPPORTED_VERSION, why)
         if epoch == current.epoch:
             return
-        began = [current.since.get(partition) for partition in partitions]
-        had_all = bool(began) and all(at and at <= epoch for at in began)
-        if not had_all or not JOIN_EPOCH < epoch < current.epoch:
+        assignment_epochs = [current.assignment_epochs.get(partition) for partition in partitions]
+        owned_all = bool(assignment_epochs) and all(
+            assignment_epoch and assignment_epoch <= epoch for assignment_epoch in assignment_epochs
+        )
+        if not owned_all or not JOIN_EPOCH < epoch < current.epoch:
             code = ErrorCode.ILLEGAL_GENERATION if is_classic else ErrorCode.STALE_MEMBER_EPOCH
             raise ApiError(code, f"the member's epoch is {current.epoch}")
 
     def check_fetch(self, member_id: str, epoch: int) -> None:
-        self.check_commit(member_id, None, epoch, Now(0))
+        self.check_commit(member_id, None, epoch, GroupContext(0))
 
     # Requests of the classic protocol.
 
@@ -324,8 +339,8 @@ class ConsumerGroup(Group[MemberValue]):
         self,
         request: JoinGroupRequest,
         client: Client,
-        ticket: Ticket,
-        now: Now,
+        handle: RequestHandle,
+        context: GroupContext,
         *,
         new_id: str,
         version: int,
@@ -349,22 +364,28 @@ class ConsumerGroup(Group[MemberValue]):
             raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "no protocol in common")
         member_id = request.member_id or new_id
         instance_id = request.group_instance_id
-        if joins := not request.member_id:
-            known_id, member = self._joining(member_id, instance_id, client, now, is_back=True)
+        if is_joining := not request.member_id:
+            known_id, member = self._find_or_create_member(
+                member_id, instance_id, client, context, may_replace=True
+            )
         else:
             known_id = member_id
             member = self.member(member_id, instance_id)
         member = replace(
             member,
             rebalance_timeout_ms=max(request.rebalance_timeout_ms, request.session_timeout_ms),
-            subscribed_topic_names=sorted(set(filter(now.visible.is_visible, subscription.topics))),
+            subscribed_topic_names=sorted(
+                set(filter(context.visible_topics.is_visible, subscription.topics))
+            ),
             subscribed_topic_regex=None,
             classic_member_metadata=ClassicMemberMetadata(
                 session_timeout_ms=request.session_timeout_ms, supported_protocols=protocols
             ),
         )
-        owned = by_name(subscription.owned_partitions, now.topics)
-        records, current = self._advance(member_id, known_id, member, owned, now, joins=joins)
+        owned = to_id_partitions(subscription.owned_partitions, context.topics)
+        records, current = self._advance(
+            member_id, known_id, member, owned, context, is_joining=is_joining
+        )
         response = JoinGroupResponse(
             generation_id=current.epoch,
             protocol_type=self.protocol_type,
@@ -374,11 +395,11 @@ class ConsumerGroup(Group[MemberValue]):
         return CoordinatorResult(records, response)
 
     def sync(
-        self, request: SyncGroupRequest, ticket: Ticket, now: Now
+        self, request: SyncGroupRequest, handle: RequestHandle, context: GroupContext
     ) -> CoordinatorResult[SyncGroupResponse]:
         member_id = request.member_id
         member, current = self._classic_member(
-            member_id, request.group_instance_id, request.generation_id, now
+            member_id, request.group_instance_id, request.generation_id, context
         )
         if self.epoch > current.epoch and current.state is not MemberState.UNREVOKED:
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the member's assignment has changed")
@@ -392,27 +413,35 @@ class ConsumerGroup(Group[MemberValue]):
         response = SyncGroupResponse(
             protocol_type=self.protocol_type,
             protocol_name=name,
-            assignment=classic_assignment(member, current.assigned, now.topics),
+            assignment=classic_assignment(member, current.assigned, context.topics),
         )
         return CoordinatorResult((), response)
 
-    def heartbeat(self, member_id: str, instance_id: str | None, generation: int, now: Now) -> None:
-        _, current = self._classic_member(member_id, instance_id, generation, now)
-        has_more = current.state is MemberState.UNRELEASED and any(
+    def heartbeat(
+        self, member_id: str, instance_id: str | None, generation: int, context: GroupContext
+    ) -> None:
+        _, current = self._classic_member(member_id, instance_id, generation, context)
+        has_free_partitions = current.state is MemberState.UNRELEASED and any(
             partition not in self._owners
             for partition in self.targets.get(member_id, NO_PARTITIONS) - current.assigned
         )
-        if current.epoch < self.epoch or current.state is MemberState.UNREVOKED or has_more:
+        if (
+            current.epoch < self.epoch
+            or current.state is MemberState.UNREVOKED
+            or has_free_partitions
+        ):
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the member's assignment has changed")
 
-    def leave(self, member_id: str, instance_id: str | None, now: Now) -> CoordinatorResult[None]:
+    def leave(
+        self, member_id: str, instance_id: str | None, context: GroupContext
+    ) -> CoordinatorResult[None]:
         if instance_id is not None and not member_id:
-            member_id = self.static.get(instance_id, "")
+            member_id = self.static_members.get(instance_id, "")
         self.member(member_id, instance_id)
         return CoordinatorResult(self._remove([member_id]), None)
 
     def _classic_member(
-        self, member_id: str, instance_id: str | None, generation: int, now: Now
+        self, member_id: str, instance_id: str | None, generation: int, context: GroupContext
     ) -> tuple[MemberValue, CurrentAssignment]:
         member = self.member(member_id, instance_id)
         current = self._current(member_id)
@@ -422,12 +451,12 @@ class ConsumerGroup(Group[MemberValue]):
             raise ApiError(
                 ErrorCode.ILLEGAL_GENERATION, f"the current generation is {current.epoch}"
             )
-        self._begin_session(member_id, member, now)
+        self._begin_session(member_id, member, context)
         return member, current
 
-    def revoke_all(self, now: Now) -> CoordinatorResult[None]:
+    def revoke_all(self, context: GroupContext) -> CoordinatorResult[None]:
         """Make the members revoke all partitions before they get a new assignment, for tests."""
-        self._last.is_revoking = True
+        self._last_assignment.is_revoking = True
         epoch = self.epoch + 1
         changes: list[Change] = [
             (GROUP, "", GroupValue(epoch=epoch + 1, metadata_hash=self.topics_hash)),
@@ -438,45 +467,58 @@ class ConsumerGroup(Group[MemberValue]):
 
     # Time.
 
-    def resume(self, now: Now) -> None:
+    def resume(self, context: GroupContext) -> None:
         for member_id, member in self.members.items():
-            self._begin_session(member_id, member, now)
+            self._begin_session(member_id, member, context)
             if self._current(member_id).revoking:
-                self._revocations[member_id] = now.ms + max(member.rebalance_timeout_ms, 0)
+                self._revocation_deadlines[member_id] = context.now_ms + max(
+                    member.rebalance_timeout_ms, 0
+                )
 
-    def _begin_session(self, member_id: str, member: MemberValue, now: Now) -> None:
+    def _begin_session(self, member_id: str, member: MemberValue, context: GroupContext) -> None:
         classic = member.classic_member_metadata
-        timeout_ms = now.limits.session_timeout_ms
-        self._sessions[member_id] = now.ms + (classic.session_timeout_ms if classic else timeout_ms)
+        timeout_ms = context.limits.session_timeout_ms
+        self._session_deadlines[member_id] = context.now_ms + (
+            classic.session_timeout_ms if classic else timeout_ms
+        )
 
     def _deadline_ms(self, member_id: str) -> int:
-        sessions = self._sessions
-        revocations = self._revocations
-        return min(sessions.get(member_id, NEVER_MS), revocations.get(member_id, NEVER_MS))
+        session_deadlines = self._session_deadlines
+        revocation_deadlines = self._revocation_deadlines
+        return min(
+            session_deadlines.get(member_id, NEVER_MS),
+            revocation_deadlines.get(member_id, NEVER_MS),
+        )
 
     @property
     def next_deadline_ms(self) -> int:
         return min(map(self._deadline_ms, self.members), default=NEVER_MS)
 
-    def on_timer(self, now: Now) -> CoordinatorResult[None]:
-        late = [member_id for member_id in self.members if self._deadline_ms(member_id) <= now.ms]
-        return CoordinatorResult(self._remove(self._first_to_remove(late)) if late else (), None)
+    def on_timer(self, context: GroupContext) -> CoordinatorResult[None]:
+        expired_ids = [
+            member_id
+            for member_id in self.members
+            if self._deadline_ms(member_id) <= context.now_ms
+        ]
+        return CoordinatorResult(
+            self._remove(self._limit_to_one_batch(expired_ids)) if expired_ids else (), None
+        )
 
-    def on_written(self, code: ErrorCode, now: Now) -> DelayedResponses:
+    def on_written(self, code: ErrorCode, context: GroupContext) -> DelayedResponses:
         if code is not ErrorCode.NONE:  # The write failed, so undo the in-memory changes.
-            self._last.is_written = False
-            self._last.again_ms = 0
-            for member_id in self._sessions.keys() - self.members.keys():
-                del self._sessions[member_id]
+            self._last_assignment.is_written = False
+            self._last_assignment.not_before_ms = 0
+            for member_id in self._session_deadlines.keys() - self.members.keys():
+                del self._session_deadlines[member_id]
         return ()
 
     # Decisions.
 
     def _current(self, member_id: str) -> CurrentAssignment:
-        return self.current.get(member_id, JOINING)
+        return self.current_assignments.get(member_id, INITIAL_ASSIGNMENT)
 
     @property
-    def _next_epoch(self) -> Change:
+    def _epoch_bump(self) -> Change:
         return GROUP, "", GroupValue(epoch=self.epoch + 1, metadata_hash=self.topics_hash)
 
     def _check_pattern(self, pattern: str | None) -> None:
@@ -505,28 +547,26 @@ class ConsumerGroup(Group[MemberValue]):
         names = set[str]().union(*(other.subscribed_topic_names for other in others))
         existing = self.members.get(known_id, MemberValue())
         count = len(names.union(member.subscribed_topic_names))
-        if count > DIFFERENT_NAMES_MAX and count > len(
-            names.union(existing.subscribed_topic_names)
-        ):
+        if count > DISTINCT_NAMES_MAX and count > len(names.union(existing.subscribed_topic_names)):
             why = (
-                f"the members of a group may name at most {DIFFERENT_NAMES_MAX} different topics "
+                f"the members of a group may name at most {DISTINCT_NAMES_MAX} different topics "
                 f"together, got {count}"
             )
             raise ApiError(ErrorCode.INVALID_REQUEST, why)
 
-    def _joining(
+    def _find_or_create_member(
         self,
         member_id: str,
         instance_id: str | None,
         client: Client,
-        now: Now,
+        context: GroupContext,
         *,
-        is_back: bool = False,
+        may_replace: bool = False,
     ) -> tuple[str, MemberValue]:
         """Find or create the member for a join request.
 
         Args:
-            is_back: Let a static member replace its previous process even if that process has not
+            may_replace: Let a static member replace its previous process even if that has not
                 left. In the classic protocol, static members do not announce that they are leaving.
 
         Returns:
@@ -538,16 +578,15 @@ class ConsumerGroup(Group[MemberValue]):
         """
         known_id = member_id
         if instance_id is not None:
-            known_id = self.static.get(instance_id, member_id)
+            known_id = self.static_members.get(instance_id, member_id)
         member = self.members.get(known_id)
         if member is None:
-            if len(self.members) >= now.limits.consumer_size_max:
-                size = (
-                    f"the group is full: group.consumer.max.size is {now.limits.consumer_size_max}"
-                )
-                raise ApiError(ErrorCode.GROUP_MAX_SIZE_REACHED, size)
+            if len(self.members) >= context.limits.consumer_size_max:
+                size_max = context.limits.consumer_size_max
+                why = f"the group is full: group.consumer.max.size is {size_max}"
+                raise ApiError(ErrorCode.GROUP_MAX_SIZE_REACHED, why)
             member = MemberValue(instance_id=instance_id)
-        has_left = is_back or self._current(known_id).epoch == STATIC_LEAVE_EPOCH
+        has_left = may_replace or self._current(known_id).epoch == STATIC_LEAVE_EPOCH
         if known_id != member_id and not has_left:
             raise ApiError(
                 ErrorCode.UNRELEASED_INSTANCE_ID,
@@ -566,17 +605,17 @@ class ConsumerGroup(Group[MemberValue]):
         known_id: str,
         member: MemberValue,
         owned: Partitions | None,
-        now: Now,
+        context: GroupContext,
         *,
-        joins: bool,
+        is_joining: bool,
     ) -> tuple[list[GroupRecord], CurrentAssignment]:
         """Take a member one step towards its target assignment.
 
         Args:
-            known_id: The member's id before this request (see `_joining`).
+            known_id: The member's id before this request (see `_find_or_create_member`).
             member: The member's metadata, updated from the request.
             owned: The partitions that the member reports owning, or None if they are unchanged.
-            joins: Whether the member is joining, and so starts at epoch 0.
+            is_joining: Whether the member is joining, and so starts at epoch 0.
 
         Returns:
             The records to write, and the member's new current assignment.
@@ -590,24 +629,24 @@ class ConsumerGroup(Group[MemberValue]):
             self._check_names(known_id, member)
         before = self._current(known_id)
         changes: list[Change] = []
-        if joins:
+        if is_joining:
             before = replace(before, epoch=0, previous_epoch=0, state=MemberState.STABLE)
             changes += [(kind, known_id, None) for kind in (MEMBER, TARGET, CURRENT)]
             changes.append((TARGET, member_id, self.targets.get(known_id, NO_PARTITIONS)))
             changes.append((CURRENT, member_id, before))
-        if joins or (member is not existing and member != existing):
+        if is_joining or (member is not existing and member != existing):
             changes.append((MEMBER, member_id, member))
             if existing is None or self._needs_assignment(existing, member, changes):
-                changes.append(self._next_epoch)
-        group = self.after(changes)
-        assignment = group.assign(now)
-        group = group.after(assignment)
+                changes.append(self._epoch_bump)
+        group = self.with_changes(changes)
+        assignment = group.assign(context)
+        group = group.with_changes(assignment)
         changes = [*changes, *assignment]
         after = group.reconcile(member_id, owned)
-        self._begin_session(member_id, member, now)
+        self._begin_session(member_id, member, context)
         if after is not before:
             timeout_ms = max(member.rebalance_timeout_ms, 0) if after.revoking else NEVER_MS
-            self._revocations[member_id] = now.ms + timeout_ms
+            self._revocation_deadlines[member_id] = context.now_ms + timeout_ms
             changes.append((CURRENT, member_id, after))
         return self._records(changes), after
 
@@ -617,33 +656,41 @@ class ConsumerGroup(Group[MemberValue]):
         """Whether a member's subscription or the group's assignor has changed (KAFKA-20434)."""
         if _subscription(after) != _subscription(before):
             return True
-        asks_for_another = after.server_assignor != before.server_assignor
-        return asks_for_another and self.after(changes).assignor != self.assignor
+        requests_other_assignor = after.server_assignor != before.server_assignor
+        return requests_other_assignor and self.with_changes(changes).assignor != self.assignor
 
-    def assign(self, now: Now) -> list[Change]:
+    def assign(self, context: GroupContext) -> list[Change]:
         """Compute a new target assignment if topics, members or subscriptions have changed.
 
         For large groups, this is rate-limited (see LARGE_SIZE). A member whose heartbeat comes too
         soon receives the new assignment with a later heartbeat. So does one whose group's
         assignment is computed in a thread (see `target_assignment`).
         """
-        last = self._last
+        last = self._last_assignment
         is_assigned = self.epoch == self.assignment_epoch
-        is_same = now.topics is last.topics and now.visible.acls is last.visible.acls
-        if (is_same and last.is_written and is_assigned) or now.ms < last.again_ms:
+        has_same_metadata = (
+            context.topics is last.topics
+            and context.visible_topics.acls is last.visible_topics.acls
+        )
+        if (
+            has_same_metadata and last.is_written and is_assigned
+        ) or context.now_ms < last.not_before_ms:
             return []
         if last.is_revoking and self._owners:
             return []
-        if not self._match_patterns(now.topics):
+        if not self._match_patterns(context.topics):
             return []
         last.is_revoking = False
-        last.topics = now.topics
-        last.visible = now.visible
+        last.topics = context.topics
+        last.visible_topics = context.visible_topics
         last.is_written = True
         names = sorted(self._subscribed_names())
-        topic_ids = {name: topic_id for name in names if (topic_id := now.topics.by_name.get(name))}
+        topic_ids = {
+            name: topic_id for name in names if (topic_id := context.topics.by_name.get(name))
+        }
         counts: dict[UUID, int] = {
-            topic_id: len(now.topics.by_id[topic_id].partitions) for topic_id in topic_ids.values()
+            topic_id: len(context.topics.by_id[topic_id].partitions)
+            for topic_id in topic_ids.values()
         }
         topics_hash = metadata_hash(counts)
         changes: list[Change] = []
@@ -655,7 +702,7 @@ class ConsumerGroup(Group[MemberValue]):
             return changes
         size = len(self.members) + sum(counts.values())
         if size > LARGE_SIZE:
-            last.again_ms = now.ms + size // SIZE_PER_MS
+            last.not_before_ms = context.now_ms + size // SIZE_PER_MS
         targets = self.assignments.get(self._assignment_inputs(topic_ids, counts))
         if targets is None:
             last.is_written = False
@@ -677,7 +724,7 @@ class ConsumerGroup(Group[MemberValue]):
         return AssignmentInputs(
             assignor=self.assignor,
             subscribers=subscribers,
-            matches=self.patterns.matches(self._last.visible),
+            matches=self.patterns.matches(self._last_assignment.visible_topics),
             topic_ids=topic_ids,
             partition_counts=partition_counts,
             previous=dict(self.targets),
@@ -692,13 +739,13 @@ class ConsumerGroup(Group[MemberValue]):
         self.patterns.update(set(filter(None, patterns)), topics.by_name)
         self.patterns.match_more()
         if self.patterns.is_pending:
-            self._last.is_written = False
+            self._last_assignment.is_written = False
         return not self.patterns.is_pending
 
     def _subscribed_names(self) -> set[str]:
         """Return the names that any member subscribes to, by name or by a pattern."""
         members = self.members.values()
-        matches = self.patterns.matches(self._last.visible)
+        matches = self.patterns.matches(self._last_assignment.visible_topics)
         patterns = matches.keys() & {member.subscribed_topic_regex for member in members}
         return set[str]().union(
             *(member.subscribed_topic_names for member in members),
@@ -719,12 +766,16 @@ class ConsumerGroup(Group[MemberValue]):
         kept = current.assigned & target
         revoking = current.assigned - target
         if revoking and (owned is None or owned & revoking):
-            return _moved(current, MemberState.UNREVOKED, epoch, kept, revoking)
-        mine = (None, member_id)
-        free = {partition for partition in target - kept if self._owners.get(partition) in mine}
+            return _next_assignment(current, MemberState.UNREVOKED, epoch, kept, revoking)
+        allowed_owners = (None, member_id)
+        free = {
+            partition
+            for partition in target - kept
+            if self._owners.get(partition) in allowed_owners
+        }
         is_done = kept | free == target
         state = MemberState.STABLE if is_done else MemberState.UNRELEASED
-        return _moved(current, state, self.assignment_epoch, kept | free, NO_PARTITIONS)
+        return _next_assignment(current, state, self.assignment_epoch, kept | free, NO_PARTITIONS)
 
     def _leave(self, member_id: str, instance_id: str | None, epoch: int) -> list[GroupRecord]:
         self.member(member_id, instance_id)
@@ -734,8 +785,8 @@ class ConsumerGroup(Group[MemberValue]):
 
     def _remove(self, member_ids: Collection[str]) -> list[GroupRecord]:
         kinds = (MEMBER, TARGET, CURRENT)
-        gone = [(kind, member_id, None) for kind in kinds for member_id in member_ids]
-        return self._records([*gone, self._next_epoch])
+        tombstones = [(kind, member_id, None) for kind in kinds for member_id in member_ids]
+        return self._records([*tombstones, self._epoch_bump])
 
 
 def validate(request: ConsumerGroupHeartbeatRequest) -> None:
@@ -744,26 +795,26 @@ def validate(request: ConsumerGroupHeartbeatRequest) -> None:
     Raises:
         ApiError: INVALID_REQUEST, UNSUPPORTED_ASSIGNOR, INVALID_REGULAR_EXPRESSION.
     """
-    wrong = None
+    why = None
     epoch = request.member_epoch
     if not request.member_id.strip():
-        wrong = "MemberId can't be empty."
+        why = "MemberId can't be empty."
     elif request.instance_id is not None and not request.instance_id.strip():
-        wrong = "InstanceId can't be empty."
+        why = "InstanceId can't be empty."
     elif request.rack_id is not None and not request.rack_id.strip():
-        wrong = "RackId can't be empty."
+        why = "RackId can't be empty."
     elif epoch < STATIC_LEAVE_EPOCH:
-        wrong = "MemberEpoch is invalid."
+        why = "MemberEpoch is invalid."
     elif epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
-        wrong = "InstanceId can't be null."
+        why = "InstanceId can't be null."
     elif epoch == JOIN_EPOCH and request.rebalance_timeout_ms == -1:
-        wrong = "RebalanceTimeoutMs must be provided in first request."
+        why = "RebalanceTimeoutMs must be provided in first request."
     elif epoch == JOIN_EPOCH and (request.topic_partitions is None or request.topic_partitions):
-        wrong = "TopicPartitions must be empty when (re-)joining."
-    elif epoch == JOIN_EPOCH and not _subscribes(request):
-        wrong = "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null."
-    if wrong is not None:
-        raise ApiError(ErrorCode.INVALID_REQUEST, wrong)
+        why = "TopicPartitions must be empty when (re-)joining."
+    elif epoch == JOIN_EPOCH and not _has_subscription(request):
+        why = "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null."
+    if why is not None:
+        raise ApiError(ErrorCode.INVALID_REQUEST, why)
     if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
         supported = ", ".join(ASSIGNORS)
         raise ApiError(
@@ -771,29 +822,31 @@ def validate(request: ConsumerGroupHeartbeatRequest) -> None:
             f"ServerAssignor {request.server_assignor} is not supported, only {supported}",
         )
     if request.subscribed_topic_regex:
-        topic_patterns.checked(request.subscribed_topic_regex)
+        topic_patterns.compile_and_check(request.subscribed_topic_regex)
 
 
-def by_name(named: Iterable[consumer_protocol.TopicPartitions], topics: TopicsImage) -> Partitions:
+def to_id_partitions(
+    named_partitions: Iterable[consumer_protocol.TopicPartitions], topics: TopicsImage
+) -> Partitions:
     """Convert a classic member's partitions from topic names to ids, skipping unknown topics."""
-    ids = ((topics.by_name.get(topic.topic), topic.partitions) for topic in named)
-    return _pairs((topic_id, numbers) for topic_id, numbers in ids if topic_id is not None)
+    ids = ((topics.by_name.get(topic.topic), topic.partitions) for topic in named_partitions)
+    return _to_partitions((topic_id, numbers) for topic_id, numbers in ids if topic_id is not None)
 
 
 def classic_assignment(member: MemberValue, partitions: Partitions, topics: TopicsImage) -> bytes:
     """Encode an assignment in the format that a classic member expects."""
-    named = [
+    named_partitions = [
         consumer_protocol.TopicPartitions(
             topic=topics.by_id[TopicId(topic_id)].name, partitions=numbers
         )
         for topic_id, numbers in by_topic(partitions).items()
         if topic_id in topics.by_id
     ]
-    subscribed = next((protocol.metadata for protocol in _protocols(member)), b"")
-    return consumer_protocol.encode_assignment(named, subscribed)
+    subscription_metadata = next((protocol.metadata for protocol in _protocols(member)), b"")
+    return consumer_protocol.encode_assignment(named_partitions, subscription_metadata)
 
 
-def _pairs(topics: Iterable[tuple[UUID, Iterable[int]]]) -> Partitions:
+def _to_partitions(topics: Iterable[tuple[UUID, Iterable[int]]]) -> Partitions:
     return frozenset((topic_id, number) for topic_id, numbers in topics for number in numbers)
 
 
@@ -813,11 +866,11 @@ def _subscription(member: MemberValue) -> Subscription:
     return Subscription(tuple(member.subscribed_topic_names), member.subscribed_topic_regex)
 
 
-def _subscribes(request: ConsumerGroupHeartbeatRequest) -> bool:
+def _has_subscription(request: ConsumerGroupHeartbeatRequest) -> bool:
     return request.subscribed_topic_names is not None or request.subscribed_topic_regex is not None
 
 
-def _updated(member: MemberValue, request: ConsumerGroupHeartbeatRequest) -> MemberValue:
+def _apply_heartbeat(member: MemberValue, request: ConsumerGroupHeartbeatRequest) -> MemberValue:
     """Return the member updated from its heartbeat, in which a null field means "unchanged"."""
     names = request.subscribed_topic_names
     regex = request.subscribed_topic_regex
@@ -834,7 +887,7 @@ def _updated(member: MemberValue, request: ConsumerGroupHeartbeatRequest) -> Mem
     return replace(member, **changes) if changes else member
 
 
-def _moved(
+def _next_assignment(
     before: CurrentAssignment,
     state: MemberState,
     epoch: int,
@@ -842,8 +895,8 @@ def _moved(
     revoking: Partitions,
 ) -> CurrentAssignment:
     """Return a member's next assignment state, or `before` itself if nothing changes."""
-    changed = state, epoch, assigned, revoking
-    if changed == (before.state, before.epoch, before.assigned, before.revoking):
+    new_fields = state, epoch, assigned, revoking
+    if new_fields == (before.state, before.epoch, before.assigned, before.revoking):
         return before
     return CurrentAssignment(
         epoch=epoch,
@@ -851,7 +904,10 @@ def _moved(
         state=state,
         assigned=assigned,
         revoking=revoking,
-        since={partition: before.since.get(partition, epoch) for partition in assigned | revoking},
+        assignment_epochs={
+            partition: before.assignment_epochs.get(partition, epoch)
+            for partition in assigned | revoking
+        },
     )
 
 
@@ -861,8 +917,10 @@ def _check_epoch(member: CurrentAssignment, epoch: int, owned: Partitions | None
     The member's previous epoch is also accepted, because the response with the new epoch may have
     been lost. In that case, the member must not own any partitions outside its assignment.
     """
-    is_late = epoch == member.previous_epoch and owned is not None and owned <= member.assigned
-    if epoch != member.epoch and not is_late:
+    missed_response = (
+        epoch == member.previous_epoch and owned is not None and owned <= member.assigned
+    )
+    if epoch != member.epoch and not missed_response:
         raise ApiError(
             ErrorCode.FENCED_MEMBER_EPOCH,
             f"the member epoch is {member.epoch}, not {epoch}: the member must rejoin",

@@ -131,11 +131,11 @@ class CurrentAssignment:
     assigned: Partitions = NO_PARTITIONS
     revoking: Partitions = NO_PARTITIONS
     """The partitions that it must give up, until it confirms that it has."""
-    since: Mapping[TopicIdPartition, int] = field(default_factory=dict)
+    assignment_epochs: Mapping[TopicIdPartition, int] = field(default_factory=dict)
     """For each partition that it owns, the member epoch at which it was assigned."""
 
 
-class _Converted(NamedTuple):
+class _ConvertingCodec(NamedTuple):
     """The codec for a value that groups hold in a different form."""
 
     codec: Embedded[Any]
@@ -159,7 +159,7 @@ def _target_value(partitions: Partitions) -> TargetValue:
 
 
 def _target(value: TargetValue) -> Partitions:
-    return _pairs(value.topic_partitions)
+    return _to_partitions(value.topic_partitions)
 
 
 def _current_value(member: CurrentAssignment) -> CurrentValue:
@@ -173,13 +173,13 @@ def _current_value(member: CurrentAssignment) -> CurrentValue:
 
 
 def _current(value: CurrentValue) -> CurrentAssignment:
-    assigned = _pairs(value.assigned_partitions)
-    revoking = _pairs(value.partitions_pending_revocation)
+    assigned = _to_partitions(value.assigned_partitions)
+    revoking = _to_partitions(value.partitions_pending_revocation)
     # If the record does not say when the member got a partition, assume the present epoch.
-    since = dict.fromkeys(assigned | revoking, value.member_epoch)
+    assignment_epochs = dict.fromkeys(assigned | revoking, value.member_epoch)
     for topic in (*value.assigned_partitions, *value.partitions_pending_revocation):
         for number, epoch in zip(topic.partitions, topic.assignment_epochs, strict=False):
-            since[topic.topic_id, number] = epoch
+            assignment_epochs[topic.topic_id, number] = epoch
     is_known = value.state in set(MemberState)
     return CurrentAssignment(
         epoch=value.member_epoch,
@@ -187,7 +187,7 @@ def _current(value: CurrentValue) -> CurrentAssignment:
         state=MemberState(value.state) if is_known else MemberState.UNREVOKED,
         assigned=assigned,
         revoking=revoking,
-        since=since,
+        assignment_epochs=assignment_epochs,
     )
 
 
@@ -196,13 +196,13 @@ def _owned(member: CurrentAssignment, partitions: Partitions) -> list[OwnedParti
         OwnedPartitions(
             topic_id=topic_id,
             partitions=numbers,
-            assignment_epochs=[member.since[topic_id, number] for number in numbers],
+            assignment_epochs=[member.assignment_epochs[topic_id, number] for number in numbers],
         )
         for topic_id, numbers in by_topic(partitions).items()
     ]
 
 
-def _pairs(topics: Iterable[TopicPartitions | OwnedPartitions]) -> Partitions:
+def _to_partitions(topics: Iterable[TopicPartitions | OwnedPartitions]) -> Partitions:
     return frozenset[tuple[UUID, int]](
         (topic.topic_id, number) for topic in topics for number in topic.partitions
     )
@@ -212,7 +212,9 @@ CODECS = {
     GROUP: Embedded(GroupValue, 0, is_flexible=True),
     MEMBER: Embedded(MemberValue, 0, is_flexible=True),
     ASSIGNMENT: Embedded(AssignmentValue, 0, is_flexible=True),
-    TARGET: _Converted(Embedded(TargetValue, 0, is_flexible=True), _target, _target_value),
-    CURRENT: _Converted(Embedded(CurrentValue, 0, is_flexible=True), _current, _current_value),
+    TARGET: _ConvertingCodec(Embedded(TargetValue, 0, is_flexible=True), _target, _target_value),
+    CURRENT: _ConvertingCodec(
+        Embedded(CurrentValue, 0, is_flexible=True), _current, _current_value
+    ),
 }
 """Keyed by the version of the record's key."""

@@ -9,7 +9,7 @@ Classic members see this as an ordinary rebalance.
 from broker.groups import consumer_records
 from broker.groups.assignors import TopicIdPartition
 from broker.groups.classic import ELEMENTS_READ_MAX, ClassicGroup, Member
-from broker.groups.consumer import ConsumerGroup, by_name, classic_assignment
+from broker.groups.consumer import ConsumerGroup, classic_assignment, to_id_partitions
 from broker.groups.consumer_records import (
     AssignmentValue,
     ClassicMemberMetadata,
@@ -18,7 +18,7 @@ from broker.groups.consumer_records import (
     GroupValue,
     MemberValue,
 )
-from broker.groups.group import FIRST_EPOCH, Client, GroupKey, GroupRecord, Now
+from broker.groups.group import FIRST_EPOCH, Client, GroupContext, GroupKey, GroupRecord
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.consumer_protocol import (
     PROTOCOL_TYPE,
@@ -28,7 +28,7 @@ from klamm.protocol.consumer_protocol import (
 )
 
 
-def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
+def to_consumer(group: ClassicGroup, context: GroupContext) -> list[GroupRecord]:
     """Return the records that convert the group to the consumer protocol.
 
     Raises:
@@ -38,15 +38,15 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
     """
     epoch = group.generation if group.members else max(group.generation, FIRST_EPOCH)
     values: list[tuple[int, str, object]] = []
-    taken: set[TopicIdPartition] = set()
+    claimed: set[TopicIdPartition] = set()
     elements = 0
     for member_id, member in group.members.items():
-        subscribed = subscription(member.protocols[0][1]) if member.protocols else None
-        if subscribed is None or group.protocol_type != PROTOCOL_TYPE:
+        member_subscription = subscription(member.protocols[0][1]) if member.protocols else None
+        if member_subscription is None or group.protocol_type != PROTOCOL_TYPE:
             why = f"{group.group_id} is not a consumer group"
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
-        elements += len(subscribed.topics)
-        elements += sum(1 + len(topic.partitions) for topic in subscribed.owned_partitions)
+        elements += len(member_subscription.topics)
+        elements += sum(1 + len(topic.partitions) for topic in member_subscription.owned_partitions)
         if elements > ELEMENTS_READ_MAX:
             why = (
                 f"cannot upgrade classic group {group.group_id}: its subscriptions may name at "
@@ -61,22 +61,25 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
             )
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
         # Their leader may have assigned a partition twice.
-        assigned = by_name(assignment(member.assignment), now.topics) - taken
-        taken |= assigned
+        assigned = to_id_partitions(assignment(member.assignment), context.topics) - claimed
+        claimed |= assigned
         protocols = [ClassicProtocol(name=name, metadata=data) for name, data in member.protocols]
         value = MemberValue(
             instance_id=member.instance_id,
             client_id=member.client.client_id,
             client_host=member.client.host,
-            subscribed_topic_names=sorted(set(subscribed.topics)),
+            subscribed_topic_names=sorted(set(member_subscription.topics)),
             rebalance_timeout_ms=member.rebalance_timeout_ms,
             classic_member_metadata=ClassicMemberMetadata(
                 session_timeout_ms=member.session_timeout_ms, supported_protocols=protocols
             ),
         )
-        since = dict.fromkeys(assigned, epoch)
+        assignment_epochs = dict.fromkeys(assigned, epoch)
         current = CurrentAssignment(
-            epoch=epoch, previous_epoch=epoch, assigned=assigned, since=since
+            epoch=epoch,
+            previous_epoch=epoch,
+            assigned=assigned,
+            assignment_epochs=assignment_epochs,
         )
         values += (
             (consumer_records.MEMBER, member_id, value),
@@ -87,11 +90,11 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
         (consumer_records.GROUP, "", GroupValue(epoch=epoch)),
         (consumer_records.ASSIGNMENT, "", AssignmentValue(assignment_epoch=epoch)),
     )
-    converted = [(GroupKey(kind, group.group_id, name), value) for kind, name, value in values]
-    return [*group.tombstones(), *converted]
+    records = [(GroupKey(kind, group.group_id, name), value) for kind, name, value in values]
+    return [*group.tombstones(), *records]
 
 
-def to_classic(group: ConsumerGroup, now: Now) -> list[GroupRecord]:
+def to_classic(group: ConsumerGroup, context: GroupContext) -> list[GroupRecord]:
     """Return the records that convert a group of only classic members to the classic protocol. The
     members then rebalance, because the group has no leader.
 
@@ -113,9 +116,9 @@ def to_classic(group: ConsumerGroup, now: Now) -> list[GroupRecord]:
                     (protocol.name, protocol.metadata) for protocol in classic.supported_protocols
                 ),
                 assignment=classic_assignment(
-                    member, group.current[member_id].assigned, now.topics
+                    member, group.current_assignments[member_id].assigned, context.topics
                 ),
             )
     if converted.members:
         converted.protocol = converted.choose_protocol()
-    return [*group.tombstones(), converted.record(now)]
+    return [*group.tombstones(), converted.record(context)]

@@ -22,7 +22,7 @@ from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 from broker.coordination.result import CoordinatorResult, DelayedResponses
 from broker.groups.assignors import TopicIdPartition
-from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
+from broker.groups.topic_patterns import ALL_TOPICS_VISIBLE, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.metadata.image import TopicsImage
 
@@ -88,17 +88,17 @@ class GroupLimits:
     share_heartbeat_interval_ms: int = 5_000
 
 
-class Now(NamedTuple):
+class GroupContext(NamedTuple):
     """Everything that a decision depends on, besides the group and the request. Heartbeats and
     offset commits need only the time."""
 
-    ms: int
+    now_ms: int
     """Monotonic time."""
     wall_ms: int = 0
     """Milliseconds since the Unix epoch."""
     topics: TopicsImage = TopicsImage()
     limits: GroupLimits = GroupLimits()
-    visible: VisibleTopics = EVERYTHING
+    visible_topics: VisibleTopics = ALL_TOPICS_VISIBLE
     """The topics that the client may see."""
 
 
@@ -115,7 +115,7 @@ class Group(ABC, Generic[Member]):
         self.group_id = group_id
         self.members: dict[str, Member] = {}
         """By member id."""
-        self.static: dict[str, str] = {}
+        self.static_members: dict[str, str] = {}
         """Member ids by instance id. A static member may restart within its session timeout without
         a rebalance (KIP-345)."""
         self.state_since_ms = 0
@@ -131,7 +131,7 @@ class Group(ABC, Generic[Member]):
         """Records that delete the group."""
 
     @abstractmethod
-    def resume(self, now: Now) -> None:
+    def resume(self, context: GroupContext) -> None:
         """Restart the members' session timers after the group has been loaded or converted."""
 
     @property
@@ -141,7 +141,7 @@ class Group(ABC, Generic[Member]):
 
     # Events. They change nothing if they raise an ApiError.
 
-    def on_written(self, code: ErrorCode, now: Now) -> DelayedResponses:
+    def on_written(self, code: ErrorCode, context: GroupContext) -> DelayedResponses:
         """Handle the outcome of a write. NONE means that all of the group's records are committed;
         otherwise the latest ones were not written, or may not be committed."""
         return ()
@@ -157,15 +157,15 @@ class Group(ABC, Generic[Member]):
         """The earliest time at which `on_timer` may have something to do."""
 
     @abstractmethod
-    def on_timer(self, now: Now) -> CoordinatorResult[None]:
+    def on_timer(self, context: GroupContext) -> CoordinatorResult[None]:
         """Remove members that have been silent for too long, or have failed to join a rebalance."""
 
-    def _first_to_remove(self, late_ids: Iterable[str]) -> list[str]:
+    def _limit_to_one_batch(self, expired_ids: Iterable[str]) -> list[str]:
         """Return as many of the late members as one batch can remove. The others remain due, so
         `on_timer` is called again."""
         member_ids = []
         characters = 0
-        for member_id in late_ids:
+        for member_id in expired_ids:
             member_ids.append(member_id)
             characters += len(self.group_id) + len(member_id)
             if characters >= REMOVED_CHARACTERS_MAX:
@@ -179,11 +179,11 @@ class Group(ABC, Generic[Member]):
         member_id: str,
         instance_id: str | None,
         epoch: int,
-        now: Now,
+        context: GroupContext,
         partitions: Iterable[TopicIdPartition] = (),
         *,
         in_transaction: bool = False,
-        is_old: bool = False,
+        is_classic_version: bool = False,
     ) -> None:
         """Check whether a member may commit offsets for these partitions.
 
@@ -192,7 +192,7 @@ class Group(ABC, Generic[Member]):
 
         Args:
             epoch: The generation or member epoch of the client.
-            is_old: The request's version is for members of the classic protocol only.
+            is_classic_version: The request's version is for members of the classic protocol only.
 
         Raises:
             ApiError: The client may not commit offsets for this group.
@@ -204,7 +204,14 @@ class Group(ABC, Generic[Member]):
                 why = "the group has members, and the client is not one of them"
                 raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, why)
             return
-        self._check_member(member_id, instance_id, epoch, now, partitions, is_old=is_old)
+        self._check_member(
+            member_id,
+            instance_id,
+            epoch,
+            context,
+            partitions,
+            is_classic_version=is_classic_version,
+        )
 
     _check_member: Callable[..., None]
     """Checks a member with an id; see `check_commit`."""
@@ -223,7 +230,7 @@ class Group(ABC, Generic[Member]):
             ApiError: UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID if another member has replaced it.
         """
         if instance_id is not None:
-            current = self.static.get(instance_id)
+            current = self.static_members.get(instance_id)
             if current is None:
                 raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"unknown instance id {instance_id}")
             if current != member_id:

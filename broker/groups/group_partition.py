@@ -17,18 +17,18 @@ from typing import Any, TypeVar, get_args
 
 from broker.coordination.coordinated_partition import CoordinatedPartition, Entry, Work
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
-from broker.coordination.record_writer import Outcome, portions, resolve
-from broker.coordination.result import CoordinatorResult, Response, Ticket
+from broker.coordination.record_writer import WriteCallback, resolve, tombstone_batches
+from broker.coordination.result import CoordinatorResult, RequestHandle, Response
 from broker.groups import group_records
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.conversion import to_classic, to_consumer
-from broker.groups.group import GroupKey, GroupLimits, GroupRecord, GroupState, Now
+from broker.groups.group import GroupContext, GroupKey, GroupLimits, GroupRecord, GroupState
 from broker.groups.group_records import CommittedOffset, OffsetKey
 from broker.groups.offset_topics import PartitionKey, check_not_older
 from broker.groups.pending_offsets import PendingOffsets, TransactionalOffset, UncommittedChanges
 from broker.groups.share import ShareGroup
-from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
+from broker.groups.topic_patterns import ALL_TOPICS_VISIBLE, VisibleTopics
 from broker.replica.manager import ReplicaManager
 from broker.replica.markers import read_marker
 from broker.replica.partition import Partition
@@ -51,18 +51,18 @@ will set a timer in time."""
 WRITE_RETRY_MS = 1_000
 """How long to wait before retrying a failed write that removes members."""
 
-AFTER_ERROR_MS = 5_000
+ERROR_RETRY_MS = 5_000
 """How long after an unexpected error a group's deadlines are checked again."""
 
 AnyGroup = ClassicGroup | ConsumerGroup | ShareGroup
-_KINDS: tuple[type[AnyGroup], ...] = get_args(AnyGroup)
-_KIND_OF_RECORD = {record_type: kind for kind in _KINDS for record_type in kind.record_types}
-_CONVERSIONS: Mapping[tuple[type, type], Callable[[Any, Now], list[GroupRecord]]] = {
+_GROUP_TYPES: tuple[type[AnyGroup], ...] = get_args(AnyGroup)
+_KIND_OF_RECORD = {record_type: kind for kind in _GROUP_TYPES for record_type in kind.record_types}
+_CONVERSIONS: Mapping[tuple[type, type], Callable[[Any, GroupContext], list[GroupRecord]]] = {
     (ClassicGroup, ConsumerGroup): to_consumer,
     (ConsumerGroup, ClassicGroup): to_classic,
 }
 
-Kind = TypeVar("Kind", bound=AnyGroup)
+GroupType = TypeVar("GroupType", bound=AnyGroup)
 
 
 Change = group_records.Change | TransactionalOffset | Marker
@@ -95,9 +95,9 @@ class GroupEntry(Entry):
         """How much memory these offsets would add."""
         added = 0
         for key, offset in offsets.items():
-            known = self.offsets.get(key)
-            had = -PARTITION_BYTES if known is None else len(known.metadata)
-            added += max(0, len(offset.metadata) - had)
+            existing = self.offsets.get(key)
+            existing_bytes = -PARTITION_BYTES if existing is None else len(existing.metadata)
+            added += max(0, len(offset.metadata) - existing_bytes)
         return added
 
 
@@ -121,7 +121,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         """The latest metadata offset with which a committed offset was stored."""
         self._replicas = replicas
         self._limits = limits
-        self._deleted: set[str] = set()
+        self._deleted_group_ids: set[str] = set()
         """The groups found to be deleted while the partition is loading. They may still have
         offsets."""
         super().__init__(partition, replicas.purgatory, clock, timeout_ms)
@@ -144,7 +144,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             entry = self.groups[group_id] = GroupEntry(group=kind(group_id))
         return entry
 
-    def find(self, group_id: str, kind: type[Kind]) -> Kind:
+    def find(self, group_id: str, kind: type[GroupType]) -> GroupType:
         """The group with this id, which must be of the given kind.
 
         Raises:
@@ -156,7 +156,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         why = "not found" if entry is None else f"is not a {kind.kind} group"
         raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} {why}.")
 
-    def convert(self, entry: GroupEntry, kind: type[Kind], now: Now) -> Kind:
+    def convert(self, entry: GroupEntry, kind: type[GroupType], context: GroupContext) -> GroupType:
         """Return the group, converting it to this kind if necessary.
 
         Raises:
@@ -164,70 +164,78 @@ class GroupPartition(CoordinatedPartition[Change]):
         """
         conversion = _CONVERSIONS.get((type(entry.group), kind))
         if conversion is not None:
-            self._write(entry, conversion(entry.group, now), now)
+            self._write(entry, conversion(entry.group, context), context)
         return self.find(entry.group.group_id, kind)
 
     @property
-    def time(self) -> Now:
+    def time_context(self) -> GroupContext:
         """Return the current time, which is all that heartbeats and commits depend on."""
-        return Now(self._clock.monotonic_ms())
+        return GroupContext(self._clock.monotonic_ms())
 
-    def now(self, group_id: str, visible: VisibleTopics = EVERYTHING) -> Now:
-        """Return the inputs for the group's decisions. `visible` is the topics that the client may
-        see."""
+    def context(
+        self, group_id: str, visible_topics: VisibleTopics = ALL_TOPICS_VISIBLE
+    ) -> GroupContext:
+        """Return the inputs for the group's decisions. `visible_topics` is the topics that the
+        client may see."""
         clock = self._clock
         topics = self._replicas.image.topics
-        return Now(clock.monotonic_ms(), clock.wall_ms(), topics, self._limits(group_id), visible)
+        return GroupContext(
+            clock.monotonic_ms(), clock.wall_ms(), topics, self._limits(group_id), visible_topics
+        )
 
     def execute(
         self,
         entry: GroupEntry,
-        decision: CoordinatorResult[Response | None],
-        now: Now,
-        ticket: Awaitable[Response] | None = None,
+        result: CoordinatorResult[Response | None],
+        context: GroupContext,
+        future: Awaitable[Response] | None = None,
     ) -> Response | Awaitable[Response]:
         """Carry out a group's decision. Returns the response once everything that it may depend on
-        is committed, or `ticket` if the request has to wait for other members.
+        is committed, or `future` if the request has to wait for other members.
 
         Raises:
             ApiError: Any error from `write`. The awaitable raises those of `wait_until_committed`.
         """
-        self.carry_out(entry, decision, now)
-        if decision.response is not None:
-            return self.respond(entry, decision.response)
-        assert ticket is not None, "a request without a response has a ticket"
-        return ticket
+        self.apply_result(entry, result, context)
+        if result.response is not None:
+            return self.respond(entry, result.response)
+        assert future is not None, "a request without a response has a future"
+        return future
 
-    def carry_out(self, entry: GroupEntry, decision: CoordinatorResult[Any], now: Now) -> None:
+    def apply_result(
+        self, entry: GroupEntry, result: CoordinatorResult[Any], context: GroupContext
+    ) -> None:
         """Write the records of a group's decision, and replay them.
 
         Raises:
             ApiError: See `write`.
         """
-        if decision.records or decision.response is None:  # Otherwise, it is a mere heartbeat.
-            _complete_waiting(decision.delayed_responses)
+        if result.records or result.response is None:  # Otherwise, it is a mere heartbeat.
+            _complete_waiting(result.delayed_responses)
             try:
-                self._write(entry, decision.records, now)
+                self._write(entry, result.records, context)
             except ApiError as error:
                 self._on_written(entry, error.code)
                 raise
             if entry.group.has_only_classic_members:
                 with suppress(ApiError):  # The next event retries this.
-                    self.convert(entry, ClassicGroup, now)
+                    self.convert(entry, ClassicGroup, context)
             self._on_written(entry, ErrorCode.NONE)
             if not self.is_committed(entry):
-                self._log.on_committed(entry.end, partial(self._on_written, entry))
+                self._writer.on_committed(entry.end_offset, partial(self._on_written, entry))
 
-    def _write(self, entry: GroupEntry, changes: Sequence[GroupRecord], now: Now) -> None:
+    def _write(
+        self, entry: GroupEntry, changes: Sequence[GroupRecord], context: GroupContext
+    ) -> None:
         group = entry.group
         self.write(entry, changes)
         if entry.group is not group:  # It was converted, and its members join again.
             _complete_waiting(group.fail_waiting_requests(ErrorCode.REBALANCE_IN_PROGRESS))
-            entry.group.resume(now)
+            entry.group.resume(context)
 
     def _on_written(self, entry: GroupEntry, code: ErrorCode) -> None:
         if code is not ErrorCode.NONE or self.is_committed(entry):
-            _complete_waiting(entry.group.on_written(code, self.now(entry.group.group_id)))
+            _complete_waiting(entry.group.on_written(code, self.context(entry.group.group_id)))
         due_ms = entry.group.next_deadline_ms
         if entry.timer is None or due_ms < entry.due_ms:
             self._wake_at(entry, due_ms)
@@ -238,14 +246,14 @@ class GroupPartition(CoordinatedPartition[Change]):
         entry.due_ms = due_ms
         entry.timer = None
         delay_ms = due_ms - self._clock.monotonic_ms()
-        if delay_ms < TIMER_MS_MAX and not self._ended:
+        if delay_ms < TIMER_MS_MAX and not self._is_ended:
             entry.timer = self._loop.call_later(max(0, delay_ms) / 1_000, self._on_timer, entry)
 
     def _on_timer(self, entry: GroupEntry) -> None:
         entry.timer = None
         try:
-            now = self.now(entry.group.group_id)
-            self.carry_out(entry, entry.group.on_timer(now), now)
+            context = self.context(entry.group.group_id)
+            self.apply_result(entry, entry.group.on_timer(context), context)
         except ApiError:
             self._wake_at(entry, self._clock.monotonic_ms() + WRITE_RETRY_MS)
         except Exception as error:
@@ -257,9 +265,9 @@ class GroupPartition(CoordinatedPartition[Change]):
         group_id = entry.group.group_id
         self.isolate(error, work, entry, group_id)
         if self.groups.get(group_id) is entry:
-            self._wake_at(entry, self._clock.monotonic_ms() + AFTER_ERROR_MS)
+            self._wake_at(entry, self._clock.monotonic_ms() + ERROR_RETRY_MS)
 
-    async def on_advanced(self) -> None:
+    async def on_clock_advanced(self) -> None:
         """Do whatever is due after a test has advanced the clock, and wait until it is committed.
 
         Raises:
@@ -293,37 +301,40 @@ class GroupPartition(CoordinatedPartition[Change]):
             if (offset := offsets.get(key)) and not offset.topic.is_deleted(image)
         }
 
-    def unstable(self, group_id: str, image: MetadataImage) -> set[PartitionKey]:
+    def unstable_partitions(self, group_id: str, image: MetadataImage) -> set[PartitionKey]:
         """Topics and partitions whose offsets an open transaction may change."""
         self._replay_committed()
         return {
-            change.offset[1:]
-            for change in (*self._pending.of(group_id), *self._uncommitted.of(group_id))
+            change.key[1:]
+            for change in (
+                *self._pending.for_group(group_id),
+                *self._uncommitted.for_group(group_id),
+            )
             if isinstance(change, TransactionalOffset) and not change.value.topic.is_deleted(image)
         }
 
-    def changing(self, group_id: str) -> list[tuple[PartitionKey, CommittedOffset]]:
+    def pending_offsets(self, group_id: str) -> list[tuple[PartitionKey, CommittedOffset]]:
         """Return the offsets that are written but not yet in effect, because their transaction is
         open or their records are not committed."""
-        self._log.flush()
+        self._writer.flush()
         self._replay_committed()
-        changes = (*self._pending.of(group_id), *self._uncommitted.of(group_id))
+        changes = (*self._pending.for_group(group_id), *self._uncommitted.for_group(group_id))
         return [(change[0][1:], change[1]) for change in changes if change[1] is not None]
 
     def pending_bytes(self, group_id: str) -> int:
         """The estimated memory of the group's offsets in open transactions."""
-        return offsets_bytes(offset.value for offset in self._pending.of(group_id))
+        return offsets_bytes(offset.value for offset in self._pending.for_group(group_id))
 
     def topic_partitions(self, entry: GroupEntry) -> set[PartitionKey]:
         """Topics and partitions for which the group has an offset, or is about to have one."""
         return {key for key, _ in self._all_offsets(entry)}
 
     def _all_offsets(self, entry: GroupEntry) -> list[tuple[PartitionKey, CommittedOffset]]:
-        return [*self.changing(entry.group.group_id), *entry.offsets.items()]
+        return [*self.pending_offsets(entry.group.group_id), *entry.offsets.items()]
 
     # Deleted topics.
 
-    def stale(self, entry: GroupEntry) -> set[PartitionKey]:
+    def stale_partitions(self, entry: GroupEntry) -> set[PartitionKey]:
         """Return the partitions for which all of the group's offsets belong to deleted topics, so
         that a tombstone would remove nothing else."""
         image = self._replicas.image
@@ -350,18 +361,23 @@ class GroupPartition(CoordinatedPartition[Change]):
     # Changing offsets.
 
     def commit(
-        self, group_id: str, offsets: Mapping[PartitionKey, CommittedOffset], outcome: Outcome
+        self,
+        group_id: str,
+        offsets: Mapping[PartitionKey, CommittedOffset],
+        on_result: WriteCallback,
     ) -> None:
-        """Commit offsets, and call `outcome` with the error code. If the timeout expires first,
-        `outcome` is called with COORDINATOR_NOT_AVAILABLE, and later again with the real code."""
+        """Commit offsets, and call `on_result` with the error code. If the timeout expires first,
+        `on_result` is called with COORDINATOR_NOT_AVAILABLE, and later again with the real code."""
         changes = [(OffsetKey(group_id, *key), value) for key, value in offsets.items()]
 
         def on_written(code: ErrorCode) -> None:
             self._replay_committed()
-            outcome(code)
+            on_result(code)
 
         records = [group_records.offset_record(*change) for change in changes]
-        self._log.write_soon(records, partial(self._uncommitted.add, group_id, changes), on_written)
+        self._writer.write_soon(
+            records, partial(self._uncommitted.add, group_id, changes), on_written
+        )
 
     def delete(
         self, entry: GroupEntry, keys: Iterable[PartitionKey], *, keeps_group: bool = False
@@ -375,8 +391,8 @@ class GroupPartition(CoordinatedPartition[Change]):
         group = entry.group
         existing = self.topic_partitions(entry)
         to_delete = sorted(existing.intersection(keys))
-        for portion in portions(to_delete, lambda key: group.group_id + key[0]):
-            self._delete_offsets(entry, portion)
+        for batch_keys in tombstone_batches(to_delete, lambda key: group.group_id + key[0]):
+            self._delete_offsets(entry, batch_keys)
 
         if group.state is GroupState.EMPTY and not keeps_group and len(to_delete) == len(existing):
             self._delete_group(entry)
@@ -387,10 +403,10 @@ class GroupPartition(CoordinatedPartition[Change]):
         Raises:
             ApiError: As for `write`, except that some of them may have been written.
         """
-        for records in portions(
+        for records in tombstone_batches(
             tombstones, lambda tombstone: tombstone[0].group_id + tombstone[0].member_id
         ):
-            entry.end = self._log.append([*map(group_records.encode, records)])
+            entry.end_offset = self._writer.append([*map(group_records.encode, records)])
             self.replay_written(records)
 
     def _delete_group(self, entry: GroupEntry) -> None:
@@ -401,22 +417,22 @@ class GroupPartition(CoordinatedPartition[Change]):
         """
         group = entry.group
         self.write_tombstones(entry, group.tombstones())
-        end = entry.end
+        end_offset = entry.end_offset
 
         def on_committed(code: ErrorCode) -> None:
             is_empty = entry.group.state is GroupState.EMPTY and not self.topic_partitions(entry)
-            is_unused = is_empty and entry.end == end
+            is_unused = is_empty and entry.end_offset == end_offset
             if code is ErrorCode.NONE and is_unused and self.groups.get(group.group_id) is entry:
                 del self.groups[group.group_id]
 
-        self._log.on_committed(end, on_committed)
+        self._writer.on_committed(end_offset, on_committed)
 
     def _delete_offsets(self, entry: GroupEntry, keys: Sequence[PartitionKey]) -> None:
         group_id = entry.group.group_id
         changes = [(OffsetKey(group_id, *key), None) for key in keys]
-        entry.end = self._log.append([*map(group_records.encode, changes)])
-        self._uncommitted.add(group_id, changes, entry.end)
-        self._log.on_committed(entry.end, lambda _: self._replay_committed())
+        entry.end_offset = self._writer.append([*map(group_records.encode, changes)])
+        self._uncommitted.add(group_id, changes, entry.end_offset)
+        self._writer.on_committed(entry.end_offset, lambda _: self._replay_committed())
 
     def commit_in_transaction(
         self,
@@ -435,10 +451,10 @@ class GroupPartition(CoordinatedPartition[Change]):
             TransactionalOffset(OffsetKey(group_id, *key), value, producer.producer_id)
             for key, value in offsets.items()
         ]
-        records = [group_records.offset_record(change.offset, change.value) for change in changes]
-        end_offset = self._log.append(records, producer, verification_guard)
+        records = [group_records.offset_record(change.key, change.value) for change in changes]
+        end_offset = self._writer.append(records, producer, verification_guard)
         self._uncommitted.add(group_id, changes, end_offset)
-        return self._outcome(end_offset)
+        return self._commit_future(end_offset)
 
     def end_transaction(self, marker: Marker) -> "asyncio.Future[ErrorCode]":
         """Write a transaction marker. Once it is committed, the offsets of the transaction become
@@ -447,20 +463,20 @@ class GroupPartition(CoordinatedPartition[Change]):
         Raises:
             ApiError: The marker was not written.
         """
-        self._log.flush()
+        self._writer.flush()
         end_offset = self.partition.end_transaction(marker).end_offset
         self._uncommitted.add_marker(marker, end_offset)
-        return self._outcome(end_offset)
+        return self._commit_future(end_offset)
 
-    def _outcome(self, end_offset: Offset) -> "asyncio.Future[ErrorCode]":
-        known: asyncio.Future[ErrorCode] = self._loop.create_future()
+    def _commit_future(self, end_offset: Offset) -> "asyncio.Future[ErrorCode]":
+        future: asyncio.Future[ErrorCode] = self._loop.create_future()
 
         def on_committed(code: ErrorCode) -> None:
             self._replay_committed()
-            resolve(known, code)
+            resolve(future, code)
 
-        self._log.on_committed(end_offset, on_committed)
-        return known
+        self._writer.on_committed(end_offset, on_committed)
+        return future
 
     def _replay_committed(self) -> None:
         """Replay the changes below the high watermark.
@@ -468,8 +484,8 @@ class GroupPartition(CoordinatedPartition[Change]):
         The outcome of a write cannot decide this, because its records may be committed even after
         an error. A follower's high watermark may refer to different records.
         """
-        if self.leads:
-            self.replay_written(self._uncommitted.take(self.partition.high_watermark))
+        if self.is_leader:
+            self.replay_written(self._uncommitted.pop_committed(self.partition.high_watermark))
 
     # The log.
 
@@ -500,7 +516,7 @@ class GroupPartition(CoordinatedPartition[Change]):
     def begin_replay(self) -> None:
         self.groups.clear()
         self._pending = PendingOffsets()
-        self._deleted.clear()
+        self._deleted_group_ids.clear()
 
     def replay(self, changes: Sequence[Change]) -> None:
         for change in changes:
@@ -510,11 +526,11 @@ class GroupPartition(CoordinatedPartition[Change]):
                 self._pending.supersede(key)
                 self._replay_offset(key, value)
             elif isinstance(change, Marker):
-                self._on_ended(change)
+                self._replay_marker(change)
             elif isinstance(change, TransactionalOffset):
                 self.entry(key.group_id)  # Exists even if the transaction is aborted.
                 self._pending.add(*change)
-                self._note_topic(value)
+                self._track_metadata_offset(value)
             else:
                 self._replay_group(key, value)
 
@@ -522,11 +538,11 @@ class GroupPartition(CoordinatedPartition[Change]):
         kind = _KIND_OF_RECORD[key.record_type]
         entry = self.entry(key.group_id, kind)
         if value is not None:
-            self._deleted.discard(key.group_id)
+            self._deleted_group_ids.discard(key.group_id)
             # A running classic group keeps its members when it replays its own record, because they
             # hold its waiting requests. During a load, those members would come from an earlier
             # generation, which may have had other protocols and subscriptions.
-            if type(entry.group) is not kind or (kind is ClassicGroup and not self.loaded):
+            if type(entry.group) is not kind or (kind is ClassicGroup and not self.is_loaded):
                 entry.group = kind(key.group_id)
         if type(entry.group) is kind:
             entry.group.replay(key, value)
@@ -537,25 +553,25 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def _on_group_deleted(self, entry: GroupEntry) -> None:
         group_id = entry.group.group_id
-        if self.loaded:
+        if self.is_loaded:
             # The kind stays until the entry is dropped. A classic group would reject the members of
             # a share group that is recreated right away.
             entry.group = type(entry.group)(group_id)
         else:
             entry.group = ClassicGroup(group_id)
-            self._deleted.add(group_id)
+            self._deleted_group_ids.add(group_id)
 
     def _replay_offset(self, key: OffsetKey, value: CommittedOffset | None) -> None:
         if value is not None:
             self.entry(key.group_id).offsets[key.topic, key.partition] = value
-            self._note_topic(value)
+            self._track_metadata_offset(value)
         elif key.group_id in self.groups:
             self.groups[key.group_id].offsets.pop((key.topic, key.partition), None)
 
-    def _note_topic(self, offset: CommittedOffset) -> None:
+    def _track_metadata_offset(self, offset: CommittedOffset) -> None:
         self._metadata_offset = max(self._metadata_offset, offset.topic.metadata_offset)
 
-    def _on_ended(self, marker: Marker) -> None:
+    def _replay_marker(self, marker: Marker) -> None:
         if marker.is_commit:
             for offset, value in self._pending.commit(marker.producer_id).items():
                 self._replay_offset(offset, value)
@@ -566,18 +582,18 @@ class GroupPartition(CoordinatedPartition[Change]):
         time_slices = TimeSlices()
         for group_id, entry in list(self.groups.items()):
             await time_slices.wait()
-            if group_id in self._deleted and not self.topic_partitions(entry):
+            if group_id in self._deleted_group_ids and not self.topic_partitions(entry):
                 del self.groups[group_id]
                 continue
             try:
-                now = self.now(group_id)
-                entry.group.resume(now)
-                self.carry_out(entry, CoordinatorResult((), None), now)
+                context = self.context(group_id)
+                entry.group.resume(context)
+                self.apply_result(entry, CoordinatorResult((), None), context)
             except Exception as error:
                 self._isolate_group(error, "resume a group", entry)
         return len(self.groups)
 
 
-def _complete_waiting(responses: Iterable[tuple[Ticket, object]]) -> None:
-    for ticket, response in responses:
-        resolve(ticket, response)  # Unless the connection was closed.
+def _complete_waiting(responses: Iterable[tuple[RequestHandle, object]]) -> None:
+    for future, response in responses:
+        resolve(future, response)  # Unless the connection was closed.

@@ -11,8 +11,8 @@ version 2 for group keys, and version 3 for both kinds of value. It can also rea
 Source: Kafka's group-coordinator schemas.
 
 An offset's topic id is stored in a record header, which other readers ignore. Kafka stores it in
-version 4 of the value, but that format has no room for the other fields of a `SeenTopic` (decision
-64).
+version 4 of the value, but that format has no room for the other fields of a `TopicIdentity`
+(decision 64).
 """
 
 import struct
@@ -31,17 +31,17 @@ from klamm.protocol.errors import MalformedFrameError
 from klamm.protocol.schema import Bytes, Int32, Int64, String, array, wire
 from klamm.storage.records import Header, NewRecord
 
-OFFSET_KEYS = (0, 1)
+OFFSET_KEY_VERSIONS = (0, 1)
 CLASSIC_GROUP = 2
 VALUE_VERSION = 3
 
 NO_EXPIRY = -1
 
 TOPIC_HEADER = "topic"
-_SEEN_TOPIC = struct.Struct(">16sq")
-"""The name and the value format of the header that holds a `SeenTopic`."""
+_TOPIC_HEADER_FORMAT = struct.Struct(">16sq")
+"""The name and the value format of the header that holds a `TopicIdentity`."""
 
-HEADERS_REMEMBERED_MAX = 256
+CACHED_HEADERS_MAX = 256
 """How many encoded headers are cached, and how many decoded ones. Each contains a metadata offset,
 so it is rarely needed again once the metadata has changed."""
 
@@ -58,7 +58,7 @@ class OffsetKey(NamedTuple):
     partition: int
 
 
-class SeenTopic(NamedTuple):
+class TopicIdentity(NamedTuple):
     """The topic for which an offset was committed."""
 
     topic_id: TopicId
@@ -80,7 +80,7 @@ class CommittedOffset(NamedTuple):
     metadata: str
     commit_ms: int
     """Milliseconds since the Unix epoch."""
-    topic: SeenTopic
+    topic: TopicIdentity
     expire_ms: int = NO_EXPIRY
     """When it expires, if the client has set that."""
 
@@ -128,7 +128,7 @@ def encode(change: Change) -> NewRecord:
     if isinstance(key, OffsetKey):
         return offset_record(key, value)
     names = (key.group_id, key.member_id) if key.member_id else (key.group_id,)
-    data = struct.pack(">h", key.record_type) + b"".join(map(_string, names))
+    data = struct.pack(">h", key.record_type) + b"".join(map(_encode_string, names))
     body = None if value is None else CODECS[key.record_type].write(value)
     return NewRecord(key=data, value=body)
 
@@ -140,26 +140,31 @@ def offset_record(key: OffsetKey, value: CommittedOffset | None) -> NewRecord:
     if value.expire_ms != NO_EXPIRY:
         head = struct.pack(">hq", 1, value.offset)
         times = (value.commit_ms, value.expire_ms)
-        data = head + _string(value.metadata) + struct.pack(">qq", *times)
+        data = head + _encode_string(value.metadata) + struct.pack(">qq", *times)
     else:
         head = struct.pack(">hqi", VALUE_VERSION, value.offset, value.leader_epoch)
-        data = head + _string(value.metadata) + struct.pack(">q", value.commit_ms)
+        data = head + _encode_string(value.metadata) + struct.pack(">q", value.commit_ms)
     topic_id, metadata_offset = value.topic
     return NewRecord(data, _offset_key(key), _headers(topic_id.int, metadata_offset))
 
 
-@lru_cache(maxsize=HEADERS_REMEMBERED_MAX)
+@lru_cache(maxsize=CACHED_HEADERS_MAX)
 def _headers(topic_id: int, metadata_offset: Offset) -> tuple[Header, ...]:
     """The id is a number here, because a UUID takes longer to hash than to encode."""
-    return ((TOPIC_HEADER, _SEEN_TOPIC.pack(UUID(int=topic_id).bytes, metadata_offset)),)
+    return ((TOPIC_HEADER, _TOPIC_HEADER_FORMAT.pack(UUID(int=topic_id).bytes, metadata_offset)),)
 
 
 def _offset_key(key: OffsetKey) -> bytes:
-    head = struct.pack(">h", OFFSET_KEYS[-1])
-    return head + _string(key.group_id) + _string(key.topic) + struct.pack(">i", key.partition)
+    head = struct.pack(">h", OFFSET_KEY_VERSIONS[-1])
+    return (
+        head
+        + _encode_string(key.group_id)
+        + _encode_string(key.topic)
+        + struct.pack(">i", key.partition)
+    )
 
 
-def _string(text: str) -> bytes:
+def _encode_string(text: str) -> bytes:
     data = text.encode()
     return struct.pack(">h", len(data)) + data
 
@@ -171,13 +176,15 @@ def read(key: bytes | None, value: bytes | None, headers: tuple[Header, ...] = (
         CorruptGroupRecordError: It is cut short, has invalid text, or lacks a header.
     """
     try:
-        keys = _Reader(key or b"")
-        version = keys.number(">h")
-        if version in OFFSET_KEYS:
-            offset_key = OffsetKey(keys.text(), keys.text(), keys.number(">i"))
-            return offset_key, None if value is None else _committed(_Reader(value), headers)
+        key_reader = _Reader(key or b"")
+        version = key_reader.number(">h")
+        if version in OFFSET_KEY_VERSIONS:
+            offset_key = OffsetKey(key_reader.text(), key_reader.text(), key_reader.number(">i"))
+            return offset_key, None if value is None else _decode_offset(_Reader(value), headers)
         if version in CODECS:
-            group_key = GroupKey(version, keys.text(), keys.text() if keys.has_more else "")
+            group_key = GroupKey(
+                version, key_reader.text(), key_reader.text() if key_reader.has_more else ""
+            )
             return group_key, None if value is None else CODECS[version].read(value)
     except (struct.error, UnicodeDecodeError, UnknownVersionError, MalformedFrameError) as error:
         raise CorruptGroupRecordError(str(error)) from error
@@ -191,42 +198,42 @@ class UnknownVersionError(ValueError):
 class _Reader:
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._at = 0
+        self._position = 0
 
     @property
     def has_more(self) -> bool:
-        return self._at < len(self._data)
+        return self._position < len(self._data)
 
-    def number(self, form: str) -> int:
-        (value,) = struct.unpack_from(form, self._data, self._at)
-        self._at += struct.calcsize(form)
+    def number(self, struct_format: str) -> int:
+        (value,) = struct.unpack_from(struct_format, self._data, self._position)
+        self._position += struct.calcsize(struct_format)
         return int(value)
 
     def text(self) -> str:
         size = max(0, self.number(">h"))
-        data = self._data[self._at : self._at + size]
+        data = self._data[self._position : self._position + size]
         if len(data) != size:
             raise struct.error(f"expected {size} bytes, but only {len(data)} remain")
-        self._at += size
+        self._position += size
         return data.decode()
 
 
-def _committed(value: _Reader, headers: tuple[Header, ...]) -> CommittedOffset:
-    version = value.number(">h")
+def _decode_offset(reader: _Reader, headers: tuple[Header, ...]) -> CommittedOffset:
+    version = reader.number(">h")
     if not 0 <= version <= VALUE_VERSION:
         raise UnknownVersionError(f"unknown version {version}")
-    offset = value.number(">q")
-    leader_epoch = value.number(">i") if version >= 3 else -1
-    metadata = value.text()
-    commit_ms = value.number(">q")
-    expire_ms = value.number(">q") if version == 1 else NO_EXPIRY
+    offset = reader.number(">q")
+    leader_epoch = reader.number(">i") if version >= 3 else -1
+    metadata = reader.text()
+    commit_ms = reader.number(">q")
+    expire_ms = reader.number(">q") if version == 1 else NO_EXPIRY
     return CommittedOffset(
-        offset, leader_epoch, metadata, commit_ms, _seen_topic(headers), expire_ms
+        offset, leader_epoch, metadata, commit_ms, _decode_topic_identity(headers), expire_ms
     )
 
 
-@lru_cache(maxsize=HEADERS_REMEMBERED_MAX)
-def _seen_topic(headers: tuple[Header, ...]) -> SeenTopic:
+@lru_cache(maxsize=CACHED_HEADERS_MAX)
+def _decode_topic_identity(headers: tuple[Header, ...]) -> TopicIdentity:
     """Cached, so that the offsets of a topic share one object.
 
     Raises:
@@ -234,6 +241,6 @@ def _seen_topic(headers: tuple[Header, ...]) -> SeenTopic:
     """
     for name, value in headers:
         if name == TOPIC_HEADER:
-            topic_id, metadata_offset = _SEEN_TOPIC.unpack_from(value or b"")
-            return SeenTopic(TopicId(UUID(bytes=topic_id)), metadata_offset)
+            topic_id, metadata_offset = _TOPIC_HEADER_FORMAT.unpack_from(value or b"")
+            return TopicIdentity(TopicId(UUID(bytes=topic_id)), metadata_offset)
     raise CorruptGroupRecordError(f"an offset must have the header {TOPIC_HEADER!r}")

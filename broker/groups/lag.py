@@ -56,29 +56,31 @@ class LagGauges:
         self._replicas = replicas
         self._connect = connect
         self._exported: dict[tuple[str, str, str], int] = {}
-        self._is_cut = False
+        self._is_truncated = False
         self._time_slices = TimeSlices()
 
     async def export(self, partitions: Iterable[GroupPartition]) -> None:
         """Export these values, and remove all others."""
-        committed = await self._committed(partitions)
+        committed = await self._committed_offsets(partitions)
         keys = {key for _, key in committed}
-        logs = await offset_ranges_of(keys, self._config, self._replicas, self._connect)
-        now = {
-            (group_id, key[0], str(key[1])): max(0, log.end - max(offset, log.start))
+        ranges = await offset_ranges_of(keys, self._config, self._replicas, self._connect)
+        lags = {
+            (group_id, key[0], str(key[1])): max(
+                0, offset_range.end - max(offset, offset_range.start)
+            )
             for (group_id, key), offset in committed.items()
-            if (log := logs.get(key)) is not None
+            if (offset_range := ranges.get(key)) is not None
         }
-        for labels in self._exported.keys() - now.keys():
+        for labels in self._exported.keys() - lags.keys():
             await self._time_slices.wait()
             metrics.GROUP_LAG.remove(*labels)
-        for labels, lag in now.items():
+        for labels, lag in lags.items():
             if self._exported.get(labels) != lag:
                 await self._time_slices.wait()
                 metrics.GROUP_LAG.labels(*labels).set(lag)
-        self._exported = now
+        self._exported = lags
 
-    async def _committed(
+    async def _committed_offsets(
         self, partitions: Iterable[GroupPartition]
     ) -> dict[tuple[str, PartitionKey], int]:
         """The offsets by group id and partition: the first SERIES_MAX, in the order of group
@@ -92,10 +94,10 @@ class LagGauges:
             offsets = coordinators[group_id].valid_offsets(group_id, self._replicas.image)
             for key, offset in offsets.items():
                 if len(committed) == SERIES_MAX:
-                    if not self._is_cut:
-                        what = "too many groups to report the lag of all of them"
-                        _log.warning(what, shown=SERIES_MAX)
-                    self._is_cut = True
+                    if not self._is_truncated:
+                        message = "too many groups to report the lag of all of them"
+                        _log.warning(message, shown=SERIES_MAX)
+                    self._is_truncated = True
                     return committed
                 committed[group_id, key] = offset.offset
         return committed
@@ -105,23 +107,23 @@ async def offset_ranges_of(
     keys: Iterable[PartitionKey], config: BrokerConfig, replicas: ReplicaManager, connect: Connect
 ) -> dict[PartitionKey, OffsetRange]:
     """The logs of these partitions, as far as they are known."""
-    logs: dict[PartitionKey, OffsetRange] = {}
-    elsewhere: dict[NodeId, list[PartitionKey]] = {}
+    ranges: dict[PartitionKey, OffsetRange] = {}
+    keys_by_leader: dict[NodeId, list[PartitionKey]] = {}
     image = replicas.image
     for key in keys:
         partition = replicas.partition(*key)
         topic = image.topics.named(key[0])
         if partition is not None and partition.is_usable:
-            logs[key] = OffsetRange(partition.log_start_offset, partition.high_watermark)
+            ranges[key] = OffsetRange(partition.log_start_offset, partition.high_watermark)
         elif topic is not None and 0 <= key[1] < len(topic.partitions):
-            elsewhere.setdefault(topic.partitions[key[1]].leader, []).append(key)
+            keys_by_leader.setdefault(topic.partitions[key[1]].leader, []).append(key)
     requests = [
-        _query_leader(leader, theirs, config, image, connect)
-        for leader, theirs in elsewhere.items()
+        _query_leader(leader, leader_keys, config, image, connect)
+        for leader, leader_keys in keys_by_leader.items()
     ]
-    for leader_logs in await asyncio.gather(*requests):
-        logs |= leader_logs
-    return logs
+    for leader_ranges in await asyncio.gather(*requests):
+        ranges |= leader_ranges
+    return ranges
 
 
 async def _query_leader(
@@ -139,7 +141,7 @@ async def _query_leader(
         async with asyncio.timeout(REQUEST_TIMEOUT_MS / 1_000):
             link = await connect(endpoint.host, endpoint.port)
         try:
-            starts, ends = [await _offsets(link, spec, keys) for spec in (EARLIEST, LATEST)]
+            starts, ends = [await _list_offsets(link, spec, keys) for spec in (EARLIEST, LATEST)]
         finally:
             link.close()
     except OSError as error:
@@ -148,7 +150,7 @@ async def _query_leader(
     return {key: OffsetRange(starts[key], ends[key]) for key in starts.keys() & ends.keys()}
 
 
-async def _offsets(
+async def _list_offsets(
     link: Link, timestamp: int, keys: Iterable[PartitionKey]
 ) -> dict[PartitionKey, int]:
     """Ask the leader of these partitions for their offsets at `timestamp`.

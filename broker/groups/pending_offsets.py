@@ -21,7 +21,7 @@ from klamm.common.ids import Offset
 class TransactionalOffset(NamedTuple):
     """An offset that was committed in a transaction."""
 
-    offset: OffsetKey
+    key: OffsetKey
     value: CommittedOffset
     producer_id: int
 
@@ -37,7 +37,7 @@ class UncommittedChanges:
 
     def __init__(self) -> None:
         self._writes: deque[_Write] = deque()
-        self._of_group: dict[str, deque[Sequence[OffsetChange | TransactionalOffset]]] = {}
+        self._by_group: dict[str, deque[Sequence[OffsetChange | TransactionalOffset]]] = {}
 
     def add(
         self,
@@ -47,28 +47,30 @@ class UncommittedChanges:
     ) -> None:
         """Add one group's changes, which were appended in a batch that ends at `end_offset`."""
         self._writes.append(_Write(end_offset, group_id, changes))
-        self._of_group.setdefault(group_id, deque()).append(changes)
+        self._by_group.setdefault(group_id, deque()).append(changes)
 
     def add_marker(self, marker: Marker, end_offset: Offset) -> None:
         """Add a marker that was appended, and ends at `end_offset`."""
         self._writes.append(_Write(end_offset, None, (marker,)))
 
-    def of(self, group_id: str) -> Iterator[OffsetChange | TransactionalOffset]:
+    def for_group(self, group_id: str) -> Iterator[OffsetChange | TransactionalOffset]:
         """The changes of one group."""
-        for changes in self._of_group.get(group_id, ()):
+        for changes in self._by_group.get(group_id, ()):
             yield from changes
 
-    def take(self, high_watermark: Offset) -> list[OffsetChange | TransactionalOffset | Marker]:
+    def pop_committed(
+        self, high_watermark: Offset
+    ) -> list[OffsetChange | TransactionalOffset | Marker]:
         """Remove the changes below the high watermark, and return them."""
-        taken: list[OffsetChange | TransactionalOffset | Marker] = []
+        committed: list[OffsetChange | TransactionalOffset | Marker] = []
         while self._writes and self._writes[0].end_offset <= high_watermark:
             _, group_id, changes = self._writes.popleft()
-            taken += changes
+            committed += changes
             if group_id is not None:
-                self._of_group[group_id].popleft()
-                if not self._of_group[group_id]:
-                    del self._of_group[group_id]
-        return taken
+                self._by_group[group_id].popleft()
+                if not self._by_group[group_id]:
+                    del self._by_group[group_id]
+        return committed
 
 
 class PendingOffsets:
@@ -76,56 +78,56 @@ class PendingOffsets:
     methods must be called in log order."""
 
     def __init__(self) -> None:
-        self._of_producer: dict[int, dict[OffsetKey, CommittedOffset]] = {}
-        self._of_group: dict[str, dict[OffsetKey, list[int]]] = {}
+        self._by_producer: dict[int, dict[OffsetKey, CommittedOffset]] = {}
+        self._by_group: dict[str, dict[OffsetKey, list[int]]] = {}
         """For each offset, the producer ids that have it pending, in the order of their records."""
 
-    def of(self, group_id: str) -> list[TransactionalOffset]:
+    def for_group(self, group_id: str) -> list[TransactionalOffset]:
         """The pending offsets of a group."""
         return [
-            TransactionalOffset(offset, self._of_producer[producer_id][offset], producer_id)
-            for offset, producer_ids in self._of_group.get(group_id, {}).items()
+            TransactionalOffset(key, self._by_producer[producer_id][key], producer_id)
+            for key, producer_ids in self._by_group.get(group_id, {}).items()
             for producer_id in producer_ids
         ]
 
-    def add(self, offset: OffsetKey, value: CommittedOffset, producer_id: int) -> None:
+    def add(self, key: OffsetKey, value: CommittedOffset, producer_id: int) -> None:
         """Add an offset that was written in the producer's open transaction."""
-        if offset in self._of_producer.get(producer_id, ()):
-            self._remove(producer_id, offset)
-        self._of_producer.setdefault(producer_id, {})[offset] = value
-        self._of_group.setdefault(offset.group_id, {}).setdefault(offset, []).append(producer_id)
+        if key in self._by_producer.get(producer_id, ()):
+            self._remove(producer_id, key)
+        self._by_producer.setdefault(producer_id, {})[key] = value
+        self._by_group.setdefault(key.group_id, {}).setdefault(key, []).append(producer_id)
 
-    def supersede(self, offset: OffsetKey) -> None:
+    def supersede(self, key: OffsetKey) -> None:
         """Drop the pending values of an offset that was deleted, or committed outside a
         transaction."""
-        if of_group := self._of_group.get(offset.group_id):
-            for producer_id in list(of_group.get(offset, ())):
-                self._remove(producer_id, offset)
+        if group_offsets := self._by_group.get(key.group_id):
+            for producer_id in list(group_offsets.get(key, ())):
+                self._remove(producer_id, key)
 
     def commit(self, producer_id: int) -> dict[OffsetKey, CommittedOffset]:
         """Commit the producer's transaction, and return the offsets that take effect. They
         supersede any values that other transactions wrote earlier."""
-        valid = dict(self._of_producer.get(producer_id, {}))
-        for offset in valid:
-            producer_ids = self._of_group[offset.group_id][offset]
+        committed = dict(self._by_producer.get(producer_id, {}))
+        for key in committed:
+            producer_ids = self._by_group[key.group_id][key]
             for earlier_id in producer_ids[: producer_ids.index(producer_id) + 1]:
-                self._remove(earlier_id, offset)
-        return valid
+                self._remove(earlier_id, key)
+        return committed
 
     def abort(self, producer_id: int) -> None:
         """Drop the offsets of the producer's aborted transaction."""
-        for offset in list(self._of_producer.get(producer_id, ())):
-            self._remove(producer_id, offset)
+        for key in list(self._by_producer.get(producer_id, ())):
+            self._remove(producer_id, key)
 
-    def _remove(self, producer_id: int, offset: OffsetKey) -> None:
+    def _remove(self, producer_id: int, key: OffsetKey) -> None:
         """Leaves no empty dict or list behind."""
-        of_producer = self._of_producer[producer_id]
-        del of_producer[offset]
-        if not of_producer:
-            del self._of_producer[producer_id]
-        of_group = self._of_group[offset.group_id]
-        of_group[offset].remove(producer_id)
-        if not of_group[offset]:
-            del of_group[offset]
-        if not of_group:
-            del self._of_group[offset.group_id]
+        producer_offsets = self._by_producer[producer_id]
+        del producer_offsets[key]
+        if not producer_offsets:
+            del self._by_producer[producer_id]
+        group_offsets = self._by_group[key.group_id]
+        group_offsets[key].remove(producer_id)
+        if not group_offsets[key]:
+            del group_offsets[key]
+        if not group_offsets:
+            del self._by_group[key.group_id]

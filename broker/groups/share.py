@@ -22,19 +22,19 @@ from broker.groups.assignors import (
     NO_PARTITIONS,
     Partitions,
     TopicIdPartition,
+    assign_shared,
     by_topic,
     metadata_hash,
-    shared,
 )
 from broker.groups.group import (
     FIRST_EPOCH,
     NEVER_MS,
     Client,
     Group,
+    GroupContext,
     GroupKey,
     GroupRecord,
     GroupState,
-    Now,
 )
 from broker.groups.share_records import (
     DELIVERIES,
@@ -78,7 +78,7 @@ class ShareGroup(Group[ShareMemberValue]):
         self.deliveries: dict[TopicIdPartition, DeliveriesValue] = {}
 
         # The following is not stored.
-        self._sessions: dict[str, int] = {}
+        self._session_deadlines: dict[str, int] = {}
         """Each member's deadline for its next heartbeat."""
         self._topics: TopicsImage | None = None
         """The image of the topics against which `topics_hash` was last checked."""
@@ -91,16 +91,16 @@ class ShareGroup(Group[ShareMemberValue]):
             self.epoch = group.epoch
             self.topics_hash = group.metadata_hash
             return
-        where: dict[Any, Any] = self.members
+        table: dict[Any, Any] = self.members
         name: object = key.member_id
         if key.record_type == DELIVERIES:
-            where = self.deliveries
+            table = self.deliveries
             name = partition_of(key.member_id)
         if value is not None:
-            where[name] = value
+            table[name] = value
         else:
-            where.pop(name, None)
-            self._sessions.pop(key.member_id, None)
+            table.pop(name, None)
+            self._session_deadlines.pop(key.member_id, None)
 
     def tombstones(self) -> list[GroupRecord]:
         return [
@@ -140,7 +140,7 @@ class ShareGroup(Group[ShareMemberValue]):
     # Members.
 
     def share_heartbeat(
-        self, request: ShareGroupHeartbeatRequest, client: Client, now: Now
+        self, request: ShareGroupHeartbeatRequest, client: Client, context: GroupContext
     ) -> CoordinatorResult[ShareGroupHeartbeatResponse]:
         """ShareGroupHeartbeat: a member joins, continues or leaves. The request has passed
         `validate`.
@@ -152,11 +152,11 @@ class ShareGroup(Group[ShareMemberValue]):
         member_id = request.member_id
         epoch = request.member_epoch
         if epoch == LEAVE_EPOCH and member_id in self.members:
-            left = ShareGroupHeartbeatResponse(member_id=member_id, member_epoch=epoch)
-            return CoordinatorResult(self._remove([member_id]), left)
+            leave_response = ShareGroupHeartbeatResponse(member_id=member_id, member_epoch=epoch)
+            return CoordinatorResult(self._remove([member_id]), leave_response)
         existing = self.members.get(member_id)
         if existing is None:
-            self._check_join(member_id, epoch, now)
+            self._check_join(member_id, epoch, context)
         if epoch > self.epoch:
             why = f"the group epoch is {self.epoch}, not {epoch}: the member must rejoin"
             raise ApiError(ErrorCode.FENCED_MEMBER_EPOCH, why)
@@ -172,25 +172,29 @@ class ShareGroup(Group[ShareMemberValue]):
             ),
         )
         members = self.members if member == existing else {**self.members, member_id: member}
-        is_new = (
+        has_new_subscription = (
             existing is None or member.subscribed_topic_names != existing.subscribed_topic_names
         )
-        if is_new:
+        if has_new_subscription:
             _check_subscriptions(members, self.members)
         records = [] if member == existing else [self._record(MEMBER, member_id, member)]
-        if is_new or now.topics is not self._topics:
-            records += self._refresh_topics(members, now.topics, is_new=is_new)
-        self._sessions[member_id] = now.ms + now.limits.share_session_timeout_ms
+        if has_new_subscription or context.topics is not self._topics:
+            records += self._refresh_topics(
+                members, context.topics, has_new_subscription=has_new_subscription
+            )
+        self._session_deadlines[member_id] = (
+            context.now_ms + context.limits.share_session_timeout_ms
+        )
         group_epoch = next(
             (value.epoch for key, value in records if key.record_type == GROUP), self.epoch
         )
         response = ShareGroupHeartbeatResponse(
             member_id=member_id,
             member_epoch=group_epoch,
-            heartbeat_interval_ms=now.limits.share_heartbeat_interval_ms,
+            heartbeat_interval_ms=context.limits.share_heartbeat_interval_ms,
         )
         if epoch != group_epoch or names is not None:
-            partitions = _assignment(members, now.topics)[member_id]
+            partitions = _assignment(members, context.topics)[member_id]
             response.assignment = Assignment(
                 topic_partitions=[
                     TopicPartitions(topic_id=topic_id, partitions=numbers)
@@ -199,26 +203,26 @@ class ShareGroup(Group[ShareMemberValue]):
             )
         return CoordinatorResult(records, response)
 
-    def _check_join(self, member_id: str, epoch: int, now: Now) -> None:
+    def _check_join(self, member_id: str, epoch: int, context: GroupContext) -> None:
         if epoch != JOIN_EPOCH:
             why = f"Member {member_id} is not a member of group {self.group_id}."
             raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, why)
-        if len(self.members) >= (size_max := now.limits.share_size_max):
+        if len(self.members) >= (size_max := context.limits.share_size_max):
             why = f"The share group has reached its maximum capacity of {size_max} members."
             raise ApiError(ErrorCode.GROUP_MAX_SIZE_REACHED, why)
 
     def _refresh_topics(
-        self, members: Members, topics: TopicsImage, *, is_new: bool
+        self, members: Members, topics: TopicsImage, *, has_new_subscription: bool
     ) -> list[GroupRecord]:
         """Bump the epoch if subscriptions or topics have changed, and start reading any partitions
         that are new to the group. New partitions of a known topic are read from the beginning."""
         self._topics = topics
-        counts = _counts(members, topics)
+        counts = _partition_counts(members, topics)
         topics_hash = metadata_hash(counts)
-        if not is_new and topics_hash == self.topics_hash:
+        if not has_new_subscription and topics_hash == self.topics_hash:
             return []
         existing = {topic_id for topic_id, _ in self.deliveries}
-        begun = [
+        new_partition_records = [
             self._record(
                 DELIVERIES,
                 key_of((topic_id, index)),
@@ -229,12 +233,12 @@ class ShareGroup(Group[ShareMemberValue]):
             if (topic_id, index) not in self.deliveries
         ]
         value = ShareGroupValue(epoch=self.epoch + 1, metadata_hash=topics_hash)
-        return [*begun, self._record(GROUP, "", value)]
+        return [*new_partition_records, self._record(GROUP, "", value)]
 
     def _remove(self, member_ids: Collection[str]) -> list[GroupRecord]:
         value = ShareGroupValue(epoch=self.epoch + 1, metadata_hash=self.topics_hash)
-        gone = [self._record(MEMBER, member_id, None) for member_id in member_ids]
-        return [*gone, self._record(GROUP, "", value)]
+        tombstones = [self._record(MEMBER, member_id, None) for member_id in member_ids]
+        return [*tombstones, self._record(GROUP, "", value)]
 
     # Deliveries.
 
@@ -298,10 +302,10 @@ class ShareGroup(Group[ShareMemberValue]):
         group = ShareGroupValue(epoch=self.epoch, metadata_hash=self.topics_hash)
         return CoordinatorResult([*records, self._record(GROUP, "", group)], response=True)
 
-    def forget(self, topic_ids: Collection[UUID]) -> CoordinatorResult[bool]:
+    def delete_topics(self, topic_ids: Collection[UUID]) -> CoordinatorResult[bool]:
         """Delete the delivery state of these topics."""
-        gone = [partition for partition in self.deliveries if partition[0] in topic_ids]
-        records = [self._record(DELIVERIES, key_of(partition), None) for partition in gone]
+        partitions = [partition for partition in self.deliveries if partition[0] in topic_ids]
+        records = [self._record(DELIVERIES, key_of(partition), None) for partition in partitions]
         return CoordinatorResult(records, response=True)
 
     def check_empty(self) -> None:
@@ -315,33 +319,42 @@ class ShareGroup(Group[ShareMemberValue]):
 
     # Time.
 
-    def resume(self, now: Now) -> None:
-        until_ms = now.ms + now.limits.share_session_timeout_ms
-        self._sessions = dict.fromkeys(self.members, until_ms)
+    def resume(self, context: GroupContext) -> None:
+        deadline_ms = context.now_ms + context.limits.share_session_timeout_ms
+        self._session_deadlines = dict.fromkeys(self.members, deadline_ms)
 
     @property
     def next_deadline_ms(self) -> int:
-        return min((self._sessions.get(name, NEVER_MS) for name in self.members), default=NEVER_MS)
+        return min(
+            (self._session_deadlines.get(member_id, NEVER_MS) for member_id in self.members),
+            default=NEVER_MS,
+        )
 
-    def on_timer(self, now: Now) -> CoordinatorResult[None]:
-        late = [name for name in self.members if self._sessions.get(name, NEVER_MS) <= now.ms]
-        return CoordinatorResult(self._remove(self._first_to_remove(late)) if late else (), None)
+    def on_timer(self, context: GroupContext) -> CoordinatorResult[None]:
+        expired_ids = [
+            member_id
+            for member_id in self.members
+            if self._session_deadlines.get(member_id, NEVER_MS) <= context.now_ms
+        ]
+        return CoordinatorResult(
+            self._remove(self._limit_to_one_batch(expired_ids)) if expired_ids else (), None
+        )
 
     # Requests for other kinds of groups.
 
     def join(self, *_: object, **__: object) -> NoReturn:
         raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"{self.group_id} is a share group")
 
-    def _is_no_member(self, *_: object, **__: object) -> NoReturn:
+    def _raise_unknown_member(self, *_: object, **__: object) -> NoReturn:
         raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"Group {self.group_id} not found.")
 
-    sync = heartbeat = leave = _is_no_member
+    sync = heartbeat = leave = _raise_unknown_member
 
-    def _has_no_offsets(self, *_: object, **__: object) -> NoReturn:
+    def _raise_not_consumer_group(self, *_: object, **__: object) -> NoReturn:
         why = f"Group {self.group_id} is not a consumer group."
         raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
 
-    check_commit: Callable[..., None] = _has_no_offsets
+    check_commit: Callable[..., None] = _raise_not_consumer_group
 
 
 def validate(request: ShareGroupHeartbeatRequest) -> None:
@@ -350,19 +363,19 @@ def validate(request: ShareGroupHeartbeatRequest) -> None:
     Raises:
         ApiError: INVALID_REQUEST.
     """
-    wrong = None
+    why = None
     if not request.member_id.strip():
-        wrong = "MemberId can't be empty."
+        why = "MemberId can't be empty."
     elif not request.group_id.strip():
-        wrong = "GroupId can't be empty."
+        why = "GroupId can't be empty."
     elif request.rack_id is not None and not request.rack_id.strip():
-        wrong = "RackId can't be empty."
+        why = "RackId can't be empty."
     elif request.member_epoch == JOIN_EPOCH and not request.subscribed_topic_names:
-        wrong = "SubscribedTopicNames must be set in first request."
+        why = "SubscribedTopicNames must be set in first request."
     elif request.member_epoch < LEAVE_EPOCH:
-        wrong = "MemberEpoch is invalid."
-    if wrong is not None:
-        raise ApiError(ErrorCode.INVALID_REQUEST, wrong)
+        why = "MemberEpoch is invalid."
+    if why is not None:
+        raise ApiError(ErrorCode.INVALID_REQUEST, why)
 
 
 def _check_subscriptions(after: Members, before: Members) -> None:
@@ -388,7 +401,7 @@ def _subscribed_names(members: Members) -> set[str]:
     return set[str]().union(*(member.subscribed_topic_names for member in members.values()))
 
 
-def _counts(members: Members, topics: TopicsImage) -> dict[UUID, int]:
+def _partition_counts(members: Members, topics: TopicsImage) -> dict[UUID, int]:
     """The numbers of partitions of all subscribed topics."""
     ids = filter(None, map(topics.by_name.get, sorted(_subscribed_names(members))))
     return {topic_id: len(topics.by_id[TopicId(topic_id)].partitions) for topic_id in ids}
@@ -396,11 +409,13 @@ def _counts(members: Members, topics: TopicsImage) -> dict[UUID, int]:
 
 def _assignment(members: Members, topics: TopicsImage) -> dict[str, Partitions]:
     # Hundreds of members may have the same subscription to thousands of topics.
-    of_subscription: dict[tuple[str, ...], frozenset[UUID]] = {}
+    ids_by_subscription: dict[tuple[str, ...], frozenset[UUID]] = {}
     subscribed = {}
     for member_id, member in members.items():
         names = tuple(member.subscribed_topic_names)
-        if names not in of_subscription:
-            of_subscription[names] = frozenset(filter(None, map(topics.by_name.get, names)))
-        subscribed[member_id] = of_subscription[names]
-    return dict.fromkeys(members, NO_PARTITIONS) | shared(subscribed, _counts(members, topics))
+        if names not in ids_by_subscription:
+            ids_by_subscription[names] = frozenset(filter(None, map(topics.by_name.get, names)))
+        subscribed[member_id] = ids_by_subscription[names]
+    return dict.fromkeys(members, NO_PARTITIONS) | assign_shared(
+        subscribed, _partition_counts(members, topics)
+    )

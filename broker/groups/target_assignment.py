@@ -17,7 +17,7 @@ from uuid import UUID
 
 from broker.groups.assignors import ASSIGNORS, NO_PARTITIONS, Partitions, Subscriber
 
-STEPS_AT_ONCE = 50_000
+INLINE_STEPS_MAX = 50_000
 """An assignment that may take more steps is computed in the thread. A step takes some 3 µs."""
 
 Targets = dict[str, Partitions]
@@ -61,8 +61,8 @@ class AssignmentInputs:
         """Run the assignor."""
         members = {}
         for (names, pattern), instance_ids in self.subscribers.items():
-            wanted = self.matches.get(pattern or "", frozenset()).union(names)
-            topics = frozenset(filter(None, map(self.topic_ids.get, wanted)))
+            topic_names = self.matches.get(pattern or "", frozenset()).union(names)
+            topics = frozenset(filter(None, map(self.topic_ids.get, topic_names)))
             for member_id, instance_id in instance_ids.items():
                 owned = self.previous.get(member_id, NO_PARTITIONS)
                 members[member_id] = Subscriber(topics, owned, instance_id)
@@ -70,10 +70,10 @@ class AssignmentInputs:
 
 
 class TargetAssignments:
-    """The assignments of one group. Call `compute_wanted` whenever `is_wanted` is true."""
+    """The assignments of one group. Call `compute_pending` whenever `needs_computation` is true."""
 
     def __init__(self) -> None:
-        self._wanted: AssignmentInputs | None = None
+        self._pending_inputs: AssignmentInputs | None = None
         self._computed: tuple[AssignmentInputs, Targets] | None = None
         self._is_computing = False
 
@@ -81,22 +81,22 @@ class TargetAssignments:
         """Return the assignment for these inputs, or None if the thread has to compute it first."""
         computed = self._computed
         self._computed = None
-        self._wanted = None
+        self._pending_inputs = None
         if computed is not None and computed[0] == inputs:
             return computed[1]
-        if inputs.steps <= STEPS_AT_ONCE:
+        if inputs.steps <= INLINE_STEPS_MAX:
             return inputs.compute()
-        self._wanted = inputs
+        self._pending_inputs = inputs
         return None
 
     @property
-    def is_wanted(self) -> bool:
+    def needs_computation(self) -> bool:
         """Whether the group needs an assignment from the thread, and none is being computed."""
-        return self._wanted is not None and not self._is_computing
+        return self._pending_inputs is not None and not self._is_computing
 
-    async def compute_wanted(self) -> None:
+    async def compute_pending(self) -> None:
         """Compute the assignment that `get` could not return, for a later call of `get`."""
-        inputs = self._wanted
+        inputs = self._pending_inputs
         if inputs is None or self._is_computing:
             return
         self._is_computing = True
@@ -105,4 +105,4 @@ class TargetAssignments:
         finally:
             self._is_computing = False
         self._computed = (inputs, targets)
-        self._wanted = None
+        self._pending_inputs = None

@@ -20,7 +20,7 @@ INSTRUCTIONS_MAX = 25_000
 """The size limit for a compiled expression. `orders-.*` has 19 instructions, while `.{1,249}` and a
 list of 150 names have about 2,500."""
 
-STEPS_AT_ONCE = 2_000_000
+STEPS_PER_SLICE = 2_000_000
 """A step takes up to 25 ns, so a typical expression is matched against 2,000 names per slice."""
 CALL_STEPS = 300
 """What each name costs besides its characters."""
@@ -39,7 +39,7 @@ class VisibleTopics(NamedTuple):
     is_visible: Callable[[str], bool]
 
 
-EVERYTHING = VisibleTopics(None, lambda _: True)
+ALL_TOPICS_VISIBLE = VisibleTopics(None, lambda _: True)
 
 
 class TopicPatterns:
@@ -75,12 +75,12 @@ class TopicPatterns:
             self._visible.pop(pattern, None)
         if patterns and topics is not self._topics:
             names = frozenset(topics)
-            new = names - self._names
-            gone = self._names - names
-            for pattern, known in self._matches.items():
-                known -= gone
-                self._add_pending(pattern, new)
-            if gone:
+            added = names - self._names
+            removed = self._names - names
+            for pattern, matched in self._matches.items():
+                matched -= removed
+                self._add_pending(pattern, added)
+            if removed:
                 self._visible = {}
             self._topics = topics
             self._names = names
@@ -93,14 +93,14 @@ class TopicPatterns:
             self._pending.setdefault(pattern, []).extend(names)
 
     def match_more(self) -> None:
-        """Compare pending names with their expressions, for about STEPS_AT_ONCE."""
-        steps = STEPS_AT_ONCE
+        """Compare pending names with their expressions, for about STEPS_PER_SLICE."""
+        steps = STEPS_PER_SLICE
         while self._pending and steps > 0:
             pattern, names = next(iter(self._pending.items()))
-            expression = compiled(pattern)
+            expression = compile_pattern(pattern)
             steps -= COMPILING_STEPS * expression.programsize
-            found, steps = match_some(expression, names, steps)
-            self._matches[pattern].update(self._names.intersection(found))
+            matched, steps = match_some(expression, names, steps)
+            self._matches[pattern].update(self._names.intersection(matched))
             self._visible.pop(pattern, None)
             if not names:
                 del self._pending[pattern]
@@ -125,25 +125,25 @@ def match_some(expression: "re2._Regexp", names: list[str], steps: int) -> tuple
     """Take names from the end of the list, at least one, until `steps` are used up. Returns those
     that match as a whole, and the steps that are left."""
     size = expression.programsize
-    found = []
+    matched = []
     while names:
         name = names.pop()
         if expression.fullmatch(name):
-            found.append(name)
+            matched.append(name)
         steps -= CALL_STEPS + size * len(name)
         if steps <= 0:
             break
-    return found, steps
+    return matched, steps
 
 
-def checked(pattern: str) -> "re2._Regexp":
+def compile_and_check(pattern: str) -> "re2._Regexp":
     """Compile and check an expression from a request. Expressions that a group has stored need no
     check.
 
     Raises:
         ApiError: INVALID_REGULAR_EXPRESSION.
     """
-    expression = compiled(pattern)
+    expression = compile_pattern(pattern)
     if expression.programsize > INSTRUCTIONS_MAX:
         raise ApiError(
             ErrorCode.INVALID_REGULAR_EXPRESSION,
@@ -153,7 +153,7 @@ def checked(pattern: str) -> "re2._Regexp":
     return expression
 
 
-def compiled(pattern: str) -> "re2._Regexp":
+def compile_pattern(pattern: str) -> "re2._Regexp":
     """The compiled expression.
 
     Raises:

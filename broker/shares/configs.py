@@ -31,7 +31,7 @@ class ShareConfigs(NamedTuple):
     """Empty if there is none."""
     copies_dead_letters: bool
 
-    def first_timestamp(self, now_ms: int) -> int:
+    def reset_timestamp(self, now_ms: int) -> int:
         """Return the timestamp for a ListOffsets request that finds where the group starts."""
         if isinstance(self.offset_reset, int):
             return max(0, now_ms - self.offset_reset)  # Negative timestamps have other meanings.
@@ -56,7 +56,7 @@ def share_configs(overrides: Mapping[str, str], config: BrokerConfig) -> ShareCo
             lock_ms=values[SHARE_LOCK_DURATION],
             deliveries_max=values[SHARE_DELIVERY_LIMIT],
             locks_max=values[SHARE_LOCKS_MAX],
-            renews=boolean(SHARE_RENEW),
+            allows_renewal=boolean(SHARE_RENEW),
             has_dead_letters=bool(topic),
         ),
         is_committed_only=string(SHARE_ISOLATION) == "read_committed",

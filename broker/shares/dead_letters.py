@@ -18,7 +18,7 @@ from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs
-from broker.shares.deliveries import Run
+from broker.shares.deliveries import OffsetRun
 from broker.shares.reading import OriginalRecords
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode, ResourceShortageError, StorageError
@@ -57,16 +57,16 @@ LETTERS_MAX = 500
 BATCH_BYTES_MAX = 1024 * 1024
 """Limits for a batch. Its last record can exceed the second one."""
 
-ENABLED = "errors.deadletterqueue.group.enable"
+ENABLE_CONFIG = "errors.deadletterqueue.group.enable"
 """The topic config that allows groups to write dead letters to the topic."""
 
-REJECTED = "Offset rejected by client."
-DELIVERY_LIMIT_REACHED = "Offset delivery count exceeded the threshold."
+REJECTED_MESSAGE = "Offset rejected by client."
+DELIVERY_LIMIT_MESSAGE = "Offset delivery count exceeded the threshold."
 
 _NO_COPY = NewRecord(None)
 
 
-class _ImpossibleError(Exception):
+class _MisconfiguredError(Exception):
     """The configs do not allow writing the dead letters."""
 
 
@@ -88,51 +88,53 @@ class DeadLetters:
         self._configs = configs
         self._writers = asyncio.Semaphore(WRITERS_MAX)
 
-    async def write(self, group_id: str, partition: Partition, runs: Sequence[Run]) -> None:
+    async def write(self, group_id: str, partition: Partition, runs: Sequence[OffsetRun]) -> None:
         """Write records to the dead-letter topic. If that is impossible, log why and let the group
         carry on, as in Kafka. After a failure, records may be written twice."""
         next_offset = runs[0].first
         attempts = 0
-        where = {"group": group_id, "partition": partition.name}
-        retries = RetryLog(_log, "send dead letters", **where)
+        log_fields = {"group": group_id, "partition": partition.name}
+        retries = RetryLog(_log, "send dead letters", **log_fields)
         while next_offset <= runs[-1].last:
             try:
-                next_offset = await self._write_some(group_id, partition, runs, next_offset)
+                next_offset = await self._write_batch(group_id, partition, runs, next_offset)
                 attempts = 0
                 retries.succeeded()
                 continue
-            except (_ImpossibleError, OSError, ApiError, ResourceShortageError) as error:
+            except (_MisconfiguredError, OSError, ApiError, ResourceShortageError) as error:
                 attempts += 1
-                if attempts == ATTEMPTS_MAX or isinstance(error, _ImpossibleError):
+                if attempts == ATTEMPTS_MAX or isinstance(error, _MisconfiguredError):
                     offsets = f"{next_offset} to {runs[-1].last}"
                     _log.error(
-                        "failed to write dead letters", **where, offsets=offsets, error=error
+                        "failed to write dead letters", **log_fields, offsets=offsets, error=error
                     )
                     return
                 retries.failed(error)
             await asyncio.sleep(RETRY_S * 2 ** (attempts - 1))
 
-    async def _write_some(
-        self, group_id: str, partition: Partition, runs: Sequence[Run], first: int
+    async def _write_batch(
+        self, group_id: str, partition: Partition, runs: Sequence[OffsetRun], first: int
     ) -> int:
         """Write as much as fits into a batch, from the offset `first`. Returns the next offset."""
         configs = self._configs(group_id)
-        name = await self._topic(configs.dead_letters_topic)
+        name = await self._ensure_topic(configs.dead_letters_topic)
         async with self._writers:
             remaining = (
                 (offset, run)
                 for run in runs
                 for offset in range(max(first, run.first), run.last + 1)
             )
-            run_of = dict(islice(remaining, LETTERS_MAX))
+            run_by_offset = dict(islice(remaining, LETTERS_MAX))
             size_max = self._replicas.topic_config(name).max_message_bytes - HEADER_BYTES
-            originals: Mapping[int, NewRecord] = dict.fromkeys(run_of, _NO_COPY)
+            originals: Mapping[int, NewRecord] = dict.fromkeys(run_by_offset, _NO_COPY)
             if configs.copies_dead_letters:
-                originals = await _originals(partition, run_of, min(size_max, BATCH_BYTES_MAX))
+                originals = await _read_originals(
+                    partition, run_by_offset, min(size_max, BATCH_BYTES_MAX)
+                )
             letters: dict[int, NewRecord] = {}
             size_bytes = 0
             for offset, original in originals.items():
-                headers = _headers(group_id, partition, offset, run_of[offset])
+                headers = _headers(group_id, partition, offset, run_by_offset[offset])
                 letter = NewRecord(original.value, original.key, headers)
                 if _size_bytes(letter) > size_max:  # Its headers tell where the record is.
                     letter = NewRecord(None, None, headers)
@@ -169,28 +171,28 @@ class DeadLetters:
         response = await self._peers.send(leader, PRODUCE_VERSION, request)
         result = response.responses[0].partition_responses[0]
         if result.error_code:
-            raise _refusal(result.error_code, result.error_message, name, "WRITE")
+            raise _api_error(result.error_code, result.error_message, name, "WRITE")
 
-    async def _topic(self, name: str) -> str:
+    async def _ensure_topic(self, name: str) -> str:
         """The topic's name, after creating it if it does not exist.
 
         Raises:
-            _ImpossibleError, ApiError, OSError.
+            _MisconfiguredError, ApiError, OSError.
         """
         config = self._config
         image = self._replicas.image
         prefix = config.dynamic.errors_deadletterqueue_topic_name_prefix
         if not name or name.startswith("__") or not name.startswith(prefix):
             rule = f"it must start with {prefix!r}" if prefix else "it must not start with __"
-            raise _ImpossibleError(f"errors.deadletterqueue.topic.name is {name!r}, but {rule}")
+            raise _MisconfiguredError(f"errors.deadletterqueue.topic.name is {name!r}, but {rule}")
         if image.topics.named(name) is not None:
             if not self._replicas.topic_config(name).errors_deadletterqueue_group_enable:
-                raise _ImpossibleError(f"topic {name} does not have {ENABLED}=true")
+                raise _MisconfiguredError(f"topic {name} does not have {ENABLE_CONFIG}=true")
             return name
         if not config.dynamic.errors_deadletterqueue_auto_create_topics_enable:
             key = "errors.deadletterqueue.auto.create.topics.enable"
-            raise _ImpossibleError(f"topic {name} does not exist, and {key} is false")
-        configs = {ENABLED: "true", "message.timestamp.type": "CreateTime"}
+            raise _MisconfiguredError(f"topic {name} does not exist, and {key} is false")
+        configs = {ENABLE_CONFIG: "true", "message.timestamp.type": "CreateTime"}
         topic = CreatableTopic(
             name=name,
             num_partitions=-1,
@@ -201,18 +203,18 @@ class DeadLetters:
         response = await self._peers.send(config.node_id, CREATE_TOPICS_VERSION, request)
         result = response.topics[0]
         if result.error_code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
-            raise _refusal(result.error_code, result.error_message, name, "CREATE")
+            raise _api_error(result.error_code, result.error_message, name, "CREATE")
         return name
 
 
-def _refusal(code: int, message: str | None, topic: str, operation: str) -> ApiError:
+def _api_error(code: int, message: str | None, topic: str, operation: str) -> ApiError:
     if code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
         message = f"add an ACL that allows {operation} on topic {topic} to the brokers' principal"
     return ApiError(ErrorCode(code), message or topic)
 
 
-async def _originals(
-    partition: Partition, run_of: Mapping[int, Run], bytes_max: int
+async def _read_originals(
+    partition: Partition, run_by_offset: Mapping[int, OffsetRun], bytes_max: int
 ) -> dict[int, NewRecord]:
     """Read the keys and values at these offsets: the first one, and more up to about `bytes_max`. A
     deleted or unreadable record has neither.
@@ -220,11 +222,11 @@ async def _originals(
     Raises:
         ResourceShortageError: The log cannot be read at the moment.
     """
-    offsets = list(run_of)
+    offsets = list(run_by_offset)
     originals = OriginalRecords(offsets, max(1, bytes_max))
     try:
         await originals.read(partition)
-        end = originals.end
+        end = originals.end_offset
     except ResourceShortageError:
         raise
     except (ApiError, OSError, CorruptBatchError, StorageError) as error:
@@ -234,18 +236,22 @@ async def _originals(
             error=error,
         )
         # The records of later runs may be readable.
-        end = next(run.last + 1 for run in run_of.values() if run.last >= originals.end)
-    return {offset: originals.found.get(offset, _NO_COPY) for offset in offsets if offset < end}
+        end = next(
+            run.last + 1 for run in run_by_offset.values() if run.last >= originals.end_offset
+        )
+    return {offset: originals.by_offset.get(offset, _NO_COPY) for offset in offsets if offset < end}
 
 
-def _headers(group_id: str, partition: Partition, offset: int, run: Run) -> tuple[Header, ...]:
+def _headers(
+    group_id: str, partition: Partition, offset: int, run: OffsetRun
+) -> tuple[Header, ...]:
     origin = {
         "topic": partition.name.topic,
         "partition": partition.name.partition,
         "offset": offset,
         "group": group_id,
-        "delivery.count": run.deliveries,
-        "message": REJECTED if run.is_rejected else DELIVERY_LIMIT_REACHED,
+        "delivery.count": run.delivery_count,
+        "message": REJECTED_MESSAGE if run.is_rejected else DELIVERY_LIMIT_MESSAGE,
     }
     return tuple((f"__dlq.errors.{name}", str(value).encode()) for name, value in origin.items())
 

@@ -8,10 +8,10 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs, share_configs
 from broker.shares.dead_letters import DeadLetters
-from broker.shares.deliveries import FINISHED, DeliveryLimits, Run
-from broker.shares.sessions import Member, ShareSession, ShareSessions, TopicIdPartition
-from broker.shares.share_partition import Services, SharePartition
-from broker.shares.stored_state import StoredState, runs_of
+from broker.shares.deliveries import FINISHED_STATES, DeliveryLimits, OffsetRun
+from broker.shares.sessions import MemberKey, ShareSession, ShareSessions, TopicIdPartition
+from broker.shares.share_partition import SharePartition, SharePartitionServices
+from broker.shares.stored_state import ShareStateClient, runs_of
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset, TopicId, TopicPartition
@@ -56,8 +56,8 @@ class SharePartitions:
         self._configs_source: object = None
         """The image's configs that `_configs` was computed from."""
         dead_letters = DeadLetters(config, replicas, clock, letter_peers, self.configs)
-        self._storage = StoredState(replicas, read_peers, write_peers)
-        self._services = Services(
+        self._storage = ShareStateClient(replicas, read_peers, write_peers)
+        self._services = SharePartitionServices(
             storage=self._storage,
             clock=clock,
             limits=self.limits,
@@ -85,7 +85,7 @@ class SharePartitions:
     def limits(self, group_id: str) -> DeliveryLimits:
         return self.configs(group_id).limits
 
-    def of(self, group_id: str, key: TopicIdPartition) -> SharePartition:
+    def get_or_create(self, group_id: str, key: TopicIdPartition) -> SharePartition:
         """The group's share partition, which is loaded if necessary.
 
         Raises:
@@ -110,22 +110,22 @@ class SharePartitions:
         return created
 
     def begin_session(
-        self, member: Member, client_id: str, keys: Iterable[TopicIdPartition]
+        self, member: MemberKey, client_id: str, keys: Iterable[TopicIdPartition]
     ) -> ShareSession:
         """Begin a session. The member keeps what it has acquired in a session that is still open.
 
         Raises:
             ApiError: As `ShareSessions.begin`.
         """
-        before = self.sessions.partitions_of(member)
+        previous_keys = self.sessions.partitions_of(member)
         sessions_max = self._config.group_share_max_share_sessions
         session = self.sessions.begin(member, client_id, keys, sessions_max)
-        for key in before:
+        for key in previous_keys:
             if key not in session.partitions:
-                self.forget(session, key)
+                self.remove_from_session(session, key)
         return session
 
-    def end_session(self, member: Member) -> None:
+    def end_session(self, member: MemberKey) -> None:
         """End a member's session, and release its records to other members."""
         group_id, member_id = member
         ended = self.sessions.end(member)
@@ -140,7 +140,7 @@ class SharePartitions:
         for member in self.sessions.members_on(connection):
             self.end_session(member)
 
-    def forget(self, session: ShareSession, key: TopicIdPartition) -> None:
+    def remove_from_session(self, session: ShareSession, key: TopicIdPartition) -> None:
         """Remove a partition from a session. The member can still acknowledge what it has
         acquired."""
         session.partitions.pop(key, None)
@@ -156,34 +156,36 @@ class SharePartitions:
     def unfinished(self, group_id: str) -> Iterator[SharedRecords]:
         """Yield what this broker knows, as partition leader or group coordinator, about records
         that the group has received but not finished."""
-        for (of_group, _), partition in self._partitions.items():
-            if of_group == group_id:
-                yield from self._shown(group_id, partition.partition.name, partition.runs)
+        for (partition_group_id, _), partition in self._partitions.items():
+            if partition_group_id == group_id:
+                yield from self._unfinished_records(
+                    group_id, partition.partition.name, partition.runs
+                )
         topics = self._replicas.image.topics.by_id
         for (topic_id, index), value in self._groups.deliveries(group_id).items():
             if (topic := topics.get(TopicId(topic_id))) is not None:
                 name = TopicPartition(topic.name, index)
                 runs = runs_of(value.state_batches)
-                yield from self._shown(group_id, name, runs, is_stored=True)
+                yield from self._unfinished_records(group_id, name, runs, is_stored=True)
 
-    def _shown(
+    def _unfinished_records(
         self,
         group_id: str,
         name: TopicPartition,
-        runs: Iterable[Run],
+        runs: Iterable[OffsetRun],
         *,
         is_stored: bool = False,
     ) -> Iterator[SharedRecords]:
         for run in runs:
-            if run.state not in FINISHED:
+            if run.state not in FINISHED_STATES:
                 yield SharedRecords(
                     topic=name.topic,
                     partition=name.partition,
                     first=run.first,
                     last=run.last,
                     state=run.state.name.lower(),
-                    deliveries=run.deliveries,
-                    client_id=self.sessions.client_id((group_id, run.member)),
+                    deliveries=run.delivery_count,
+                    client_id=self.sessions.client_id((group_id, run.member_id)),
                     is_stored=is_stored,
                 )
 
@@ -197,12 +199,12 @@ class SharePartitions:
     async def _first_offset(self, group_id: str, partition: Partition) -> Offset:
         """Where the group begins to read: see `share.auto.offset.reset`."""
         configs = self.configs(group_id)
-        timestamp = configs.first_timestamp(self._clock.wall_ms())
+        timestamp = configs.reset_timestamp(self._clock.wall_ms())
         is_committed_only = configs.is_committed_only
         # Take this before the lookup, which may miss records that are committed while it runs.
         end = partition.last_stable_offset if is_committed_only else partition.high_watermark
-        found = await self._find_offset(partition, timestamp, is_committed_only)
-        return end if found is None else found
+        offset = await self._find_offset(partition, timestamp, is_committed_only)
+        return end if offset is None else offset
 
     def close(self) -> None:
         for partition in list(self._partitions.values()):

@@ -9,7 +9,7 @@ from broker import records_thread
 from broker.replica.aborted_transactions import aborted_batch_filter
 from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
-from broker.shares.selection import Piece, Selection
+from broker.shares.selection import LogChunk, Selection
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 from klamm.storage.record_batch import iter_batches, walk_records
@@ -20,7 +20,7 @@ READ_BYTES_MAX = 1024 * 1024
 """Limit for one read of original records; one batch can be larger."""
 
 
-def fill(partition: Partition, selection: Selection, *, is_committed_only: bool) -> None:
+def fill_selection(partition: Partition, selection: Selection, *, is_committed_only: bool) -> None:
     """Add batches to a selection until it is complete, or no more can be read now. A batch that is
     not in the page cache is loaded in the background if the selection allows that, and the
     partition then wakes its watchers.
@@ -46,7 +46,7 @@ def fill(partition: Partition, selection: Selection, *, is_committed_only: bool)
         records = bytes(fetched.records)
         is_aborted = aborted_batch_filter(fetched.aborted)
         try:
-            selection.add(Piece(records, is_aborted, fetched.high_watermark, may_have_gaps))
+            selection.add(LogChunk(records, is_aborted, fetched.high_watermark, may_have_gaps))
         except CorruptBatchError as error:
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{partition.name}: {error}") from error
 
@@ -56,9 +56,10 @@ class OriginalRecords:
 
     def __init__(self, offsets: Sequence[int], bytes_max: int) -> None:
         """`offsets` are in ascending order."""
-        self.found: dict[int, NewRecord] = {}
-        self.end = offsets[0]
-        """Every offset before this one is in `found`, unless the log no longer has its record."""
+        self.by_offset: dict[int, NewRecord] = {}
+        self.end_offset = offsets[0]
+        """Every offset before this one is in `by_offset`, unless the log no longer has its
+        record."""
         self._offsets = offsets
         self._bytes_left = bytes_max
 
@@ -67,25 +68,25 @@ class OriginalRecords:
 
         Raises:
             ApiError, OSError, CorruptBatchError, StorageError: The next record cannot be read.
-                `found` and `end` remain valid.
+                `by_offset` and `end_offset` remain valid.
         """
         while not self._is_complete:
             start, data = await partition.prefetcher.read(partial(self._next_batches, partition))
-            self.end = start if data else self._offsets[-1] + 1
+            self.end_offset = start if data else self._offsets[-1] + 1
             steps = self._decode(data)
             while await records_thread.run(next, steps, False):
                 pass
 
     @property
     def _is_complete(self) -> bool:
-        return self.end > self._offsets[-1] or self._bytes_left <= 0
+        return self.end_offset > self._offsets[-1] or self._bytes_left <= 0
 
-    def _wanted_from(self, offset: int) -> int:
+    def _next_wanted_offset(self, offset: int) -> int:
         return self._offsets[bisect_left(self._offsets, offset)]
 
     def _next_batches(self, partition: Partition) -> tuple[int, bytes]:
         """An offset, and the batches from there on; none if all remaining offsets were deleted."""
-        start = Offset(max(self._wanted_from(self.end), partition.log_start_offset))
+        start = Offset(max(self._next_wanted_offset(self.end_offset), partition.log_start_offset))
         end = Offset(self._offsets[-1] + 1)
         if start >= end:
             return start, b""
@@ -96,26 +97,26 @@ class OriginalRecords:
     def _decode(self, data: bytes) -> Iterator[bool]:
         """Keep the wanted records from these batches. Yields True whenever other work should get
         the thread."""
-        decoded = 0
+        decoded_count = 0
         for header, batch in iter_batches(data):
-            wanted = self._wanted_from(self.end)
-            if wanted >= header.next_offset:
+            wanted_offset = self._next_wanted_offset(self.end_offset)
+            if wanted_offset >= header.next_offset:
                 continue
             for record in walk_records(batch, LOOKUP_BYTES_MAX, skip_headers=True):
-                decoded += 1
-                if decoded % STEP_RECORDS == 0:
+                decoded_count += 1
+                if decoded_count % STEP_RECORDS == 0:
                     yield True
-                if wanted <= record.offset < header.next_offset:
+                if wanted_offset <= record.offset < header.next_offset:
                     self._keep(record)
                     if self._is_complete:
                         return
-                    wanted = self._wanted_from(self.end)
-            self.end = header.next_offset
+                    wanted_offset = self._next_wanted_offset(self.end_offset)
+            self.end_offset = header.next_offset
             if self._is_complete:
                 return
 
     def _keep(self, record: Record) -> None:
-        self.end = record.offset + 1
-        if record.offset == self._wanted_from(min(record.offset, self._offsets[-1])):
-            self.found[record.offset] = NewRecord(record.value, record.key)
+        self.end_offset = record.offset + 1
+        if record.offset == self._next_wanted_offset(min(record.offset, self._offsets[-1])):
+            self.by_offset[record.offset] = NewRecord(record.value, record.key)
             self._bytes_left -= len(record.key or b"") + len(record.value or b"")

@@ -10,7 +10,7 @@ therefore proportional to what it returns, however long the backlog is.
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from broker.shares.deliveries import Acquired, Batch
+from broker.shares.deliveries import AcquiredRange, BatchRange
 from klamm.common.ids import Offset
 from klamm.storage.record_batch import BatchHeader, iter_batches
 from klamm.storage.records import CorruptBatchError
@@ -31,20 +31,20 @@ class FetchBudget(NamedTuple):
     """The partitions whose records may be loaded from the disk. Cached records need no load."""
 
     @property
-    def is_used_up(self) -> bool:
+    def is_exhausted(self) -> bool:
         return min(self.records, self.size_bytes, self.batches) <= 0
 
-    def after(self, selection: "Selection") -> "FetchBudget":
+    def minus(self, selection: "Selection") -> "FetchBudget":
         """What is left for other partitions."""
         return FetchBudget(
-            self.records - selection.records,
+            self.records - selection.record_count,
             self.size_bytes - selection.examined_bytes,
             self.batches - selection.examined_batches,
             self.loads - selection.is_loading,
         )
 
 
-class Piece(NamedTuple):
+class LogChunk(NamedTuple):
     """The result of one read of the log."""
 
     records: bytes
@@ -62,19 +62,19 @@ class Selection:
         self._available = available
         self._budget = budget
         self.next_offset, self._last_available = next(available)
-        """The next piece has to begin at this offset."""
+        """The next chunk has to begin at this offset."""
         self.first = self.next_offset
         self.last = self.first - 1
         """From `first` to `last`, all available records are in `batches`."""
-        self.batches: dict[Batch, memoryview] = {}
-        self.records = 0
+        self.batches: dict[BatchRange, memoryview] = {}
+        self.record_count = 0
         self.examined_bytes = 0
         self.examined_batches = 0
         self.is_out_of_locks = False
         """Whether the group may not acquire any later record yet."""
         self.may_load = budget.loads > 0
         self.is_loading = False
-        """Whether the next piece is not in the page cache."""
+        """Whether the next chunk is not in the page cache."""
         self._is_full = False
 
     @property
@@ -83,39 +83,41 @@ class Selection:
 
     @property
     def next_bytes(self) -> int:
-        """The size of the next piece."""
+        """The size of the next chunk."""
         size_bytes = max(self._budget.records * RECORD_BYTES_GUESS, self.examined_bytes)
         return max(1, min(size_bytes, self._budget.size_bytes - self.examined_bytes))
 
-    def add(self, piece: Piece) -> None:
-        """Select from the piece that was read at `next_offset`.
+    def add(self, chunk: LogChunk) -> None:
+        """Select from the chunk that was read at `next_offset`.
 
         Raises:
             CorruptBatchError: A bit on the disk has flipped since the log verified a batch, and
                 could make the group skip records. The batches before that one remain selected.
         """
         budget = self._budget
-        expected = began_at = self.next_offset
-        for header, batch in iter_batches(piece.records):
-            is_after_gap = header.base_offset > expected and not piece.may_have_gaps
-            if is_after_gap or not expected < header.next_offset <= piece.high_watermark:
-                raise CorruptBatchError(f"the batch at offset {expected} has an invalid offset")
-            expected = header.next_offset
+        expected_offset = start_offset = self.next_offset
+        for header, batch in iter_batches(chunk.records):
+            is_after_gap = header.base_offset > expected_offset and not chunk.may_have_gaps
+            if is_after_gap or not expected_offset < header.next_offset <= chunk.high_watermark:
+                raise CorruptBatchError(
+                    f"the batch at offset {expected_offset} has an invalid offset"
+                )
+            expected_offset = header.next_offset
             if self.examined_batches and self.examined_bytes + len(batch) > budget.size_bytes:
                 self._is_full = True
                 return
-            is_hidden = header.is_control or piece.is_aborted(header)
+            is_hidden = header.is_control or chunk.is_aborted(header)
             has_records = header.records_count > 0 and not is_hidden
             if not has_records:
                 _verify(header, batch)
-            self._examine(header.base_offset, expected - 1, batch, has_records=has_records)
+            self._examine(header.base_offset, expected_offset - 1, batch, has_records=has_records)
             self._is_full = (
-                self.records >= budget.records or self.examined_batches >= budget.batches
+                self.record_count >= budget.records or self.examined_batches >= budget.batches
             )
             if self.is_complete:
                 return
-        if expected == began_at:
-            raise CorruptBatchError(f"the batch at offset {expected} has an invalid length")
+        if expected_offset == start_offset:
+            raise CorruptBatchError(f"the batch at offset {expected_offset} has an invalid length")
 
     def _examine(self, first: int, last: int, batch: memoryview, *, has_records: bool) -> None:
         self.examined_batches += 1
@@ -126,7 +128,7 @@ class Selection:
         available = self._advance_to(last + 1)
         if available and has_records:
             self.batches[first, last] = batch
-            self.records += available
+            self.record_count += available
 
     def _advance_to(self, end: int) -> int:
         """Pass all offsets before `end`. Returns how many of them are available."""
@@ -134,17 +136,17 @@ class Selection:
         count = 0
         while self._last_available < end:
             count += self._last_available - self.next_offset + 1
-            following = next(self._available, None)
-            if following is None:
+            next_range = next(self._available, None)
+            if next_range is None:
                 self.is_out_of_locks = True
                 return count
-            self.next_offset, self._last_available = following
+            self.next_offset, self._last_available = next_range
         if self.next_offset < end:
             count += end - self.next_offset
             self.next_offset = end
         return count
 
-    def records_of(self, acquired: Sequence[Acquired]) -> memoryview:
+    def records_of(self, acquired: Sequence[AcquiredRange]) -> memoryview:
         """The batches that contain the offsets that were acquired from this selection."""
         last = acquired[-1].last
         batches = [batch for (first, _), batch in self.batches.items() if first <= last]

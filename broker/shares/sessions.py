@@ -25,13 +25,13 @@ each."""
 TopicIdPartition = tuple[UUID, int]
 """A topic id and a partition."""
 
-Member = tuple[str, str]
+MemberKey = tuple[str, str]
 """A group id and a member id."""
 
 
 @dataclass(slots=True, eq=False)
 class ShareSession:
-    member: Member
+    member: MemberKey
     client_id: str
     partitions: dict[TopicIdPartition, None] = field(default_factory=dict)
     epoch: int = INITIAL_EPOCH + 1
@@ -44,11 +44,11 @@ class ShareSessions:
     """All share sessions of a broker."""
 
     def __init__(self) -> None:
-        self._by_member: dict[Member, ShareSession] = {}
+        self._by_member: dict[MemberKey, ShareSession] = {}
 
     def begin(
         self,
-        member: Member,
+        member: MemberKey,
         client_id: str,
         partitions: Iterable[TopicIdPartition],
         sessions_max: int,
@@ -81,7 +81,7 @@ class ShareSessions:
             raise ApiError(ErrorCode.INVALID_REQUEST, why)
         session.partitions = added
 
-    def next(self, member: Member, epoch: int) -> ShareSession:
+    def advance(self, member: MemberKey, epoch: int) -> ShareSession:
         """The session for a request with this epoch, which is the next one or FINAL_EPOCH.
 
         Raises:
@@ -99,11 +99,11 @@ class ShareSessions:
         session.epoch = epoch + 1 if epoch < EPOCH_MAX else INITIAL_EPOCH + 1
         return session
 
-    def end(self, member: Member) -> ShareSession | None:
+    def end(self, member: MemberKey) -> ShareSession | None:
         """End the member's session. Returns the session that has ended; None if there was none."""
         return self._by_member.pop(member, None)
 
-    def members_on(self, connection: object) -> list[Member]:
+    def members_on(self, connection: object) -> list[MemberKey]:
         """The members whose sessions began on this connection."""
         return [
             member
@@ -111,7 +111,7 @@ class ShareSessions:
             if session.connection is connection
         ]
 
-    def partitions_of(self, member: Member) -> Iterable[TopicIdPartition]:
+    def partitions_of(self, member: MemberKey) -> Iterable[TopicIdPartition]:
         """Empty if the member has no session."""
         session = self._by_member.get(member)
         return () if session is None else session.partitions
@@ -120,7 +120,7 @@ class ShareSessions:
         """Whether the session has not ended."""
         return self._by_member.get(session.member) is session
 
-    def client_id(self, member: Member) -> str:
+    def client_id(self, member: MemberKey) -> str:
         """Empty if the member has no session."""
         session = self._by_member.get(member)
         return "" if session is None else session.client_id

@@ -25,14 +25,14 @@ from broker.replica.partition import Partition
 from broker.shares.deliveries import (
     NEVER_MS,
     Acknowledgement,
-    Acquired,
+    AcquiredRange,
     AcquireLimits,
     Deliveries,
     DeliveryLimits,
-    Run,
-    with_reasons,
+    OffsetRun,
+    restore_rejected_flags,
 )
-from broker.shares.reading import fill
+from broker.shares.reading import fill_selection
 from broker.shares.selection import FetchBudget, Selection
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
@@ -47,10 +47,10 @@ RETRY_S = 0.1
 READ_RETRY_S = 1.0
 """Seconds before the start offset is looked up again in a log that could not be read."""
 
-_UNREADABLE = ErrorCode.CORRUPT_MESSAGE, ErrorCode.KAFKA_STORAGE_ERROR
+_UNREADABLE_LOG_CODES = ErrorCode.CORRUPT_MESSAGE, ErrorCode.KAFKA_STORAGE_ERROR
 """The errors from that lookup that are passed on to members, as they would be to consumers."""
 
-_FINAL = {
+_FATAL_CODES = {
     ErrorCode.GROUP_ID_NOT_FOUND: ErrorCode.UNKNOWN_SERVER_ERROR,
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     ErrorCode.FENCED_LEADER_EPOCH: ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -65,7 +65,7 @@ class StoredDeliveries:
     state_epoch: int
     start: int
     """-1 if the group has not read the partition yet."""
-    runs: Sequence[Run]
+    runs: Sequence[OffsetRun]
 
 
 class Storage(Protocol):
@@ -90,7 +90,7 @@ class Storage(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Services:
+class SharePartitionServices:
     """What all share partitions of a broker use."""
 
     storage: Storage
@@ -99,7 +99,7 @@ class Services:
     """The configs of a group."""
     first_offset: Callable[[str, Partition], Awaitable[Offset]]
     """Where a group begins to read. It may raise `ApiError`."""
-    write_dead_letters: Callable[[str, Partition, Sequence[Run]], Awaitable[None]]
+    write_dead_letters: Callable[[str, Partition, Sequence[OffsetRun]], Awaitable[None]]
     """Returns once the dead letters are written, or turn out to be unwritable."""
     has_readers: Callable[[str, Partition], bool]
     """Whether a member of the group reads the partition."""
@@ -117,13 +117,15 @@ class SharePartition:
     used_ms = 0
     is_committed_only = False
 
-    def __init__(self, group_id: str, partition: Partition, services: Services) -> None:
+    def __init__(
+        self, group_id: str, partition: Partition, services: SharePartitionServices
+    ) -> None:
         self.group_id = group_id
         self.partition = partition
         self.leader_epoch = partition.leader_epoch
         self.error: ApiError | None = None
         """Why the share partition has ended."""
-        self.waiting: dict[Callable[[], None], None] = {}
+        self.waiters: dict[Callable[[], None], None] = {}
         """Called when there may be more records to acquire."""
         self.last_turn = 0
         """Fetches start with the partitions that have waited longest for a turn, so that none
@@ -132,8 +134,8 @@ class SharePartition:
         self._deliveries: Deliveries | None = None
         self._lookup_error: ApiError | None = None
         self._state_epoch = 0
-        self._change = self._stored_change = 0
-        self._stored: tuple[int, list[Run]] | None = None
+        self._change_count = self._stored_change_count = 0
+        self._stored_snapshot: tuple[int, list[OffsetRun]] | None = None
         self._unconfirmed: deque[tuple[int, asyncio.Future[ApiError | None]]] = deque()
         """The callers that are waiting for a change to be stored."""
         self._is_archiving = False
@@ -146,8 +148,8 @@ class SharePartition:
 
     # Lifecycle.
 
-    def _run(self, work: Coroutine[object, object, None]) -> "asyncio.Task[None]":
-        task = asyncio.create_task(work)
+    def _run(self, coroutine: Coroutine[object, object, None]) -> "asyncio.Task[None]":
+        task = asyncio.create_task(coroutine)
         self._tasks[task] = None
         task.add_done_callback(self._on_done)
         return task
@@ -165,7 +167,7 @@ class SharePartition:
         self._wake()
 
     def _wake(self) -> None:
-        for wake in list(self.waiting):
+        for wake in list(self.waiters):
             wake()
 
     def check_leader(self) -> None:
@@ -194,7 +196,9 @@ class SharePartition:
     def end_if_idle(self) -> None:
         """End if no member reads the partition, or can still acknowledge something, and everything
         is stored."""
-        is_busy = self._change != self._stored_change or self._is_archiving or self._has_locks
+        is_busy = (
+            self._change_count != self._stored_change_count or self._is_archiving or self._has_locks
+        )
         if not is_busy and not self._services.has_readers(self.group_id, self.partition):
             why = "no member of the group is consuming the partition"
             self.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
@@ -209,8 +213,8 @@ class SharePartition:
             return
         start = stored.start if stored.start >= 0 else await self._first_offset()
         self._state_epoch = stored.state_epoch
-        self._deliveries = Deliveries(start, with_reasons(stored.runs, self.limits))
-        self._stored = (stored.start, list(stored.runs))
+        self._deliveries = Deliveries(start, restore_rejected_flags(stored.runs, self.limits))
+        self._stored_snapshot = (stored.start, list(stored.runs))
         self._on_change()
         self._write_dead_letters()
         self._wake()
@@ -229,8 +233,8 @@ class SharePartition:
             else:
                 retries.succeeded()
                 return offset
-            is_lasting = self._lookup_error.code in _UNREADABLE
-            await asyncio.sleep(READ_RETRY_S if is_lasting else RETRY_S)
+            is_persistent = self._lookup_error.code in _UNREADABLE_LOG_CODES
+            await asyncio.sleep(READ_RETRY_S if is_persistent else RETRY_S)
 
     async def _read(self) -> StoredDeliveries | None:
         """Read the stored state from the coordinator. If the coordinator rejects this leader, end
@@ -240,7 +244,7 @@ class SharePartition:
             try:
                 stored = await self._services.storage.read(self.group_id, self.partition)
             except ApiError as error:
-                if self._is_refused(error):
+                if self._end_if_fatal(error):
                     return None
                 retries.failed(error)
             else:
@@ -251,10 +255,10 @@ class SharePartition:
     def _retry_log(self, work: str) -> RetryLog:
         return RetryLog(_log, work, group=self.group_id, partition=self.partition.name)
 
-    def _is_refused(self, error: ApiError) -> bool:
-        if error.code in _FINAL:
-            self.end(ApiError(_FINAL[error.code], error.message))
-        return error.code in _FINAL
+    def _end_if_fatal(self, error: ApiError) -> bool:
+        if error.code in _FATAL_CODES:
+            self.end(ApiError(_FATAL_CODES[error.code], error.message))
+        return error.code in _FATAL_CODES
 
     # Members.
 
@@ -267,7 +271,7 @@ class SharePartition:
 
     def read(self, budget: FetchBudget, *, is_committed_only: bool) -> Selection | None:
         """Select the records that can be acquired now, or return None if there are none or too many
-        are in flight. While they are loading from disk, the selection is empty, and `waiting` is
+        are in flight. While they are loading from disk, the selection is empty, and `waiters` is
         called afterwards.
 
         Raises:
@@ -277,7 +281,7 @@ class SharePartition:
             raise self.error
         deliveries = self._deliveries
         if deliveries is None:
-            if self._lookup_error is not None and self._lookup_error.code in _UNREADABLE:
+            if self._lookup_error is not None and self._lookup_error.code in _UNREADABLE_LOG_CODES:
                 raise ApiError(self._lookup_error.code, self._lookup_error.message)
             return None
         if deliveries.start < self.partition.log_start_offset:
@@ -293,24 +297,26 @@ class SharePartition:
         self.partition.require_leader()  # Raises unless this replica is the leader.
         selection = Selection(deliveries.available(self.limits.locks_max), budget)
         try:
-            fill(self.partition, selection, is_committed_only=is_committed_only)
+            fill_selection(self.partition, selection, is_committed_only=is_committed_only)
         except ApiError:
             if not selection.examined_batches:  # Otherwise a later fetch gets the error.
                 raise
         return selection if selection.examined_batches or selection.is_loading else None
 
-    def acquire(self, member: str, selection: Selection, wanted: AcquireLimits) -> list[Acquired]:
+    def acquire(
+        self, member_id: str, selection: Selection, acquire_limits: AcquireLimits
+    ) -> list[AcquiredRange]:
         """Lock records for a member, and return their offsets. Offsets without a record for the
         group are archived."""
         assert self._deliveries is not None, "records were read"
         self.last_turn = next(self._services.turns)
-        before = self._deliveries.start
+        previous_start = self._deliveries.start
         offsets = selection.first, selection.last
         acquired = self._deliveries.acquire(
-            member, offsets, list(selection.batches), wanted, self.limits, self._now_ms()
+            member_id, offsets, list(selection.batches), acquire_limits, self.limits, self._now_ms()
         )
         self._set_timer()
-        if self._deliveries.start != before:
+        if self._deliveries.start != previous_start:
             self._on_change()
         if not selection.batches:
             # There are no records for the group here, but perhaps after it. Members that have
@@ -319,7 +325,7 @@ class SharePartition:
         return acquired
 
     def acknowledge(
-        self, member: str, acknowledgements: Iterable[Acknowledgement]
+        self, member_id: str, acknowledgements: Iterable[Acknowledgement]
     ) -> Coroutine[object, object, None]:
         """Apply a member's acknowledgements immediately. The returned coroutine finishes once they
         are stored, and raises an ApiError if that outcome is unknown.
@@ -333,16 +339,16 @@ class SharePartition:
             why = "the group's delivery state is still loading"
             raise ApiError(ErrorCode.INVALID_RECORD_STATE, why)
         limits = self.limits
-        before = self._deliveries.next_offset(limits.locks_max)
-        self._deliveries.acknowledge(member, acknowledgements, limits, self._now_ms())
+        previous_next_offset = self._deliveries.next_offset(limits.locks_max)
+        self._deliveries.acknowledge(member_id, acknowledgements, limits, self._now_ms())
         self._set_timer()
         self._on_change()
-        if self._deliveries.next_offset(limits.locks_max) != before:
+        if self._deliveries.next_offset(limits.locks_max) != previous_next_offset:
             self._wake()
-        return self._wait_until_confirmed(self._change)
+        return self._wait_until_confirmed(self._change_count)
 
     async def _wait_until_confirmed(self, change: int) -> None:
-        if change <= self._stored_change:
+        if change <= self._stored_change_count:
             return
         if self.error is not None:
             raise self.error
@@ -357,9 +363,9 @@ class SharePartition:
         if error is not None:
             raise error
 
-    def release(self, member: str) -> None:
+    def release(self, member_id: str) -> None:
         """Release the records of a member that has left, so that others can acquire them."""
-        if self._deliveries is not None and self._deliveries.release(member, self.limits):
+        if self._deliveries is not None and self._deliveries.release(member_id, self.limits):
             self._on_change()
             self._wake()
 
@@ -382,7 +388,7 @@ class SharePartition:
             self._timer = asyncio.get_running_loop().call_later(delay_s, self.expire)
 
     @property
-    def runs(self) -> Sequence[Run]:
+    def runs(self) -> Sequence[OffsetRun]:
         """The present state of the records."""
         return () if self._deliveries is None else self._deliveries.runs
 
@@ -391,54 +397,54 @@ class SharePartition:
     def _on_change(self) -> None:
         """Store the changes, unless only locks have changed."""
         assert self._deliveries is not None, "it is loaded"
-        if self.error is None and self._snapshot() != self._stored:
-            self._change += 1
+        if self.error is None and self._snapshot() != self._stored_snapshot:
+            self._change_count += 1
             if self._writer is None or self._writer.done():
                 self._writer = self._run(self._write())
 
-    def _snapshot(self) -> tuple[int, list[Run]]:
+    def _snapshot(self) -> tuple[int, list[OffsetRun]]:
         assert self._deliveries is not None, "it is loaded"
-        return self._deliveries.start, self._deliveries.stored()
+        return self._deliveries.start, self._deliveries.runs_to_store()
 
     async def _write(self) -> None:
         retries = self._retry_log("store the delivery state")
-        while self._stored_change < self._change:
-            change = self._change
+        while self._stored_change_count < self._change_count:
+            change = self._change_count
             (start, runs) = self._snapshot()
             stored = StoredDeliveries(state_epoch=self._state_epoch, start=start, runs=runs)
             try:
                 await self._services.storage.write(self.group_id, self.partition, stored)
             except ApiError as error:
-                if self._is_refused(error):
+                if self._end_if_fatal(error):
                     return
                 retries.failed(error)
                 await asyncio.sleep(RETRY_S)
-                if not await self._reads_the_same(stored):
+                if not await self._reread_and_verify(stored):
                     return
                 continue
             retries.succeeded()
-            self._stored_change = change
-            self._stored = (start, runs)
+            self._stored_change_count = change
+            self._stored_snapshot = (start, runs)
             while self._unconfirmed and self._unconfirmed[0][0] <= change:
                 resolve(self._unconfirmed.popleft()[1], None)
             self._write_dead_letters()
         self.end_if_idle()
 
-    async def _reads_the_same(self, uncertain: StoredDeliveries) -> bool:
+    async def _reread_and_verify(self, uncertain: StoredDeliveries) -> bool:
         """Reread the stored state after a write with an unknown outcome, so that the write cannot
         take effect later and undo another one. This is also done after a write with an outdated
         state epoch, which may just mean that a read arrived late. If the group's offsets have been
         altered, the share partition ends."""
-        now = await self._read()
-        if now is None:
+        current = await self._read()
+        if current is None:
             return False
-        found = now.start, list(now.runs)
-        if found not in (self._stored, (uncertain.start, uncertain.runs)):
+        current_snapshot = current.start, list(current.runs)
+        if current_snapshot not in (self._stored_snapshot, (uncertain.start, uncertain.runs)):
             why = "the group's offsets were altered"
             self.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
             return False
-        self._state_epoch = now.state_epoch
-        self._stored = found
+        self._state_epoch = current.state_epoch
+        self._stored_snapshot = current_snapshot
         return True
 
     def _write_dead_letters(self) -> None:
@@ -447,10 +453,10 @@ class SharePartition:
             self._is_archiving = True
             self._run(self._archive())
 
-    def _dead_letters(self) -> list[Run]:
+    def _dead_letters(self) -> list[OffsetRun]:
         assert self._deliveries is not None, "it is loaded"
-        assert self._stored is not None, "it is loaded"
-        return self._deliveries.dead_letters(self._stored[1])
+        assert self._stored_snapshot is not None, "it is loaded"
+        return self._deliveries.dead_letters(self._stored_snapshot[1])
 
     async def _archive(self) -> None:
         while runs := self._dead_letters():

@@ -17,7 +17,7 @@ from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
-from broker.shares.deliveries import RecordState, Run
+from broker.shares.deliveries import OffsetRun, RecordState
 from broker.shares.share_partition import StoredDeliveries
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.api import ApiKey, Request, Response
@@ -38,7 +38,7 @@ class _Write(NamedTuple):
     """Cancelled if the share partition has ended."""
 
 
-class StoredState:
+class ShareStateClient:
     """Implements `share_partition.Storage`."""
 
     def __init__(self, replicas: ReplicaManager, read_peers: Peers, write_peers: Peers) -> None:
@@ -59,7 +59,7 @@ class StoredState:
         request = reading.ReadShareGroupStateRequest(group_id=group_id, topics=[topic])
         response = await self._call_coordinator(group_id, request)
         result = response.results[0].partitions[0]
-        _check(result)
+        _raise_on_error(result)
         runs = runs_of(result.state_batches)
         return StoredDeliveries(
             state_epoch=result.state_epoch, start=result.start_offset, runs=runs
@@ -76,7 +76,7 @@ class StoredState:
                     first_offset=run.first,
                     last_offset=run.last,
                     delivery_state=run.state,
-                    delivery_count=run.deliveries,
+                    delivery_count=run.delivery_count,
                 )
                 for run in stored.runs
             ],
@@ -87,7 +87,7 @@ class StoredState:
         self._waiting.setdefault(group_id, deque()).append(write)
         if group_id not in self._senders:
             self._senders[group_id] = asyncio.create_task(self._send_waiting(group_id))
-        _check(await write.result)
+        _raise_on_error(await write.result)
 
     def close(self) -> None:
         """Stop sending. All share partitions must have ended."""
@@ -149,15 +149,15 @@ def _take_for_request(waiting: deque[_Write]) -> list[_Write]:
     return writes
 
 
-def _check(result: reading.PartitionResult | writing.PartitionResult) -> None:
+def _raise_on_error(result: reading.PartitionResult | writing.PartitionResult) -> None:
     if result.error_code:
         raise ApiError(ErrorCode(result.error_code), result.error_message or "")
 
 
-def runs_of(batches: Iterable[writing.StateBatch]) -> list[Run]:
+def runs_of(batches: Iterable[writing.StateBatch]) -> list[OffsetRun]:
     """What the coordinator has stored."""
     return [
-        Run(
+        OffsetRun(
             batch.first_offset,
             batch.last_offset,
             RecordState(batch.delivery_state),

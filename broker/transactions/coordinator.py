@@ -12,16 +12,16 @@ from contextlib import suppress
 from typing import Protocol
 
 from broker.advanced_clock import AdvancedClock
-from broker.coordination.confirmation import FINAL_FOR_TRANSACTIONS
+from broker.coordination.confirmation import FINAL_TRANSACTION_ERRORS
 from broker.coordination.coordinated_partition import Entry, Work
 from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory, Owner
-from broker.coordination.record_writer import portions
+from broker.coordination.record_writer import tombstone_batches
 from broker.replica.manager import ReplicaManager, TopicsDelta
 from broker.replica.producer_state import TRANSACTION_V2, ProducerEpoch
 from broker.transactions import state
 from broker.transactions.markers import MarkerSender
-from broker.transactions.state import Status, Transaction
+from broker.transactions.state import Transaction, TransactionStatus
 from broker.transactions.transaction_partition import TransactionEntry, TransactionPartition
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.ids import TopicPartition
@@ -38,7 +38,7 @@ PRODUCER_ID_TIMEOUT_MS = 5_000
 """How long a request waits for a new producer id. Less than clients' request timeouts, which are
 usually 30 s."""
 
-Outcomes = dict[TopicPartition, ErrorCode]
+PartitionErrors = dict[TopicPartition, ErrorCode]
 
 
 class ProducerIdSource(Protocol):
@@ -104,22 +104,24 @@ class TransactionCoordinator:
                 f"transaction.timeout.ms={timeout_ms} exceeds "
                 f"transaction.max.timeout.ms={self._config.transaction_max_timeout_ms}",
             )
-        partition = self.partitions.of(transactional_id)
+        partition = self.partitions.for_key(transactional_id)
         if transactional_id not in partition.transactions:
             self.memory.reserve(ENTRY_BYTES + len(transactional_id), Owner.NEW)
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-        while entry.transaction is not None and entry.transaction.status is Status.ONGOING:
+        while (
+            entry.transaction is not None and entry.transaction.status is TransactionStatus.ONGOING
+        ):
             if expected is not None:
                 async with partition.confirming_final_errors():
                     state.check_expected_producer(entry.transaction, expected)
             fenced = state.fence_producer(entry.transaction, new_id, self._clock.wall_ms())
-            await partition.execute(entry, entry.change(fenced))
+            await partition.execute(entry, entry.transition_to(fenced))
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         async with partition.confirming_final_errors():
             initialized = state.init_producer(
                 entry.transaction, expected, timeout_ms, new_id, self._clock.wall_ms()
             )
-        return await partition.execute(entry, entry.change(initialized))
+        return await partition.execute(entry, entry.transition_to(initialized))
 
     async def add_partitions(
         self,
@@ -127,33 +129,33 @@ class TransactionCoordinator:
         producer: ProducerEpoch,
         partitions: Iterable[TopicPartition],
         version: int,
-    ) -> Outcomes:
+    ) -> PartitionErrors:
         """AddPartitionsToTxn: add partitions to the producer's transaction. `version` is its
         transaction version."""
         partitions = frozenset(partitions)
-        partition = self.partitions.of(transactional_id)
+        partition = self.partitions.for_key(transactional_id)
         entry = await partition.wait_until_changeable(transactional_id)
-        present = frozenset() if entry.transaction is None else entry.transaction.partitions
+        existing = frozenset() if entry.transaction is None else entry.transaction.partitions
         now_ms = self._clock.wall_ms()
         async with partition.confirming_final_errors():
             added = state.add_partitions(entry.transaction, producer, partitions, version, now_ms)
-        self.memory.reserve(PARTITION_BYTES * len(partitions - present), Owner.EXISTING)
-        await partition.execute(entry, entry.change(added))
+        self.memory.reserve(PARTITION_BYTES * len(partitions - existing), Owner.EXISTING)
+        await partition.execute(entry, entry.transition_to(added))
         return dict.fromkeys(partitions, ErrorCode.NONE)
 
     async def verify_partitions(
         self, transactional_id: str, producer: ProducerEpoch, partitions: Iterable[TopicPartition]
-    ) -> Outcomes:
+    ) -> PartitionErrors:
         """Whether the partitions belong to the producer's open transaction. Returns an error code
         for each."""
-        partition = self.partitions.of(transactional_id)
+        partition = self.partitions.for_key(transactional_id)
         entry = await partition.wait_for_committed_entry(transactional_id)
         async with partition.confirming_final_errors():
             codes = {
                 name: state.check_partition(entry.transaction, producer, name)
                 for name in partitions
             }
-        if not FINAL_FOR_TRANSACTIONS.isdisjoint(codes.values()):
+        if not FINAL_TRANSACTION_ERRORS.isdisjoint(codes.values()):
             await partition.confirm()
         return codes
 
@@ -162,7 +164,7 @@ class TransactionCoordinator:
     ) -> ProducerEpoch:
         """EndTxn: commit or abort. Returns once the decision is committed, with the producer id and
         epoch to use from now on."""
-        partition = self.partitions.of(transactional_id)
+        partition = self.partitions.for_key(transactional_id)
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         now_ms = self._clock.wall_ms()
         async with partition.confirming_final_errors():
@@ -174,16 +176,16 @@ class TransactionCoordinator:
             # end of a later transaction that only the next coordinator knows about.
             await partition.confirm()
             return ended.producer
-        return await partition.execute(entry, entry.change(ended))
+        return await partition.execute(entry, entry.transition_to(ended))
 
     async def _prepare_new_epoch(
         self, partition: TransactionPartition, transactional_id: str
     ) -> tuple[TransactionEntry, int]:
         """Wait until the state may be changed. Returns the state, and an unused producer id if the
-        next epoch needs one, or else NO_ID."""
+        next epoch needs one, or else NO_PRODUCER_ID."""
         entry = await partition.wait_until_changeable(transactional_id)
         if entry.transaction is not None and not state.is_last_epoch(entry.transaction.epoch):
-            return entry, state.NO_ID
+            return entry, state.NO_PRODUCER_ID
         try:
             new_id = await self._producer_ids.next_id(PRODUCER_ID_TIMEOUT_MS)
         except KlammError as error:
@@ -211,7 +213,7 @@ class TransactionCoordinator:
         """Returns the tasks that abort them."""
         return [
             partition.run(self._abort_timed_out(partition, transactional_id))
-            async for partition, timed_out_ids in self._find(
+            async for partition, timed_out_ids in self._find_due(
                 self._is_timed_out, "abort a timed-out transaction"
             )
             for transactional_id in timed_out_ids
@@ -225,11 +227,13 @@ class TransactionCoordinator:
         """After a test has advanced the clock, abort timed-out transactions and wait until they
         complete. Then delete expired transactional ids."""
         for partition in self.partitions:
-            await asyncio.wait([partition.loading])
-        if aborting := await self._abort_all_timed_out():
-            await asyncio.wait(aborting)
-        if completing := [entry.completion for _, entry, _ in self._all() if entry.completion]:
-            await asyncio.wait(completing)
+            await asyncio.wait([partition.load_task])
+        if abort_tasks := await self._abort_all_timed_out():
+            await asyncio.wait(abort_tasks)
+        if completions := [
+            entry.completion for _, entry, _ in self._all_transactions() if entry.completion
+        ]:
+            await asyncio.wait(completions)
         await self._delete_expired_ids()
 
     async def _abort_timed_out(
@@ -240,7 +244,7 @@ class TransactionCoordinator:
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
             if entry.transaction is not None and self._is_timed_out(entry.transaction):
                 fenced = state.fence_producer(entry.transaction, new_id, self._clock.wall_ms())
-                await partition.execute(entry, entry.change(fenced))
+                await partition.execute(entry, entry.transition_to(fenced))
                 _log.info(
                     "transaction aborted: it timed out",
                     transactional_id=transactional_id,
@@ -258,17 +262,20 @@ class TransactionCoordinator:
         Raises:
             ApiError: As for requests.
         """
-        partition = self.partitions.of(transactional_id)
+        partition = self.partitions.for_key(transactional_id)
         entry = partition.transactions.get(transactional_id)
         if (
             entry is not None
             and entry.transaction is not None
-            and entry.transaction.status is Status.ONGOING
+            and entry.transaction.status is TransactionStatus.ONGOING
         ):
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-            if entry.transaction is not None and entry.transaction.status is Status.ONGOING:
+            if (
+                entry.transaction is not None
+                and entry.transaction.status is TransactionStatus.ONGOING
+            ):
                 fenced = state.fence_producer(entry.transaction, new_id, self._clock.wall_ms())
-                await partition.execute(entry, entry.change(fenced))
+                await partition.execute(entry, entry.transition_to(fenced))
 
     async def _expire_ids(self) -> None:
         interval_ms = self._config.transaction_remove_expired_transaction_cleanup_interval_ms
@@ -277,7 +284,7 @@ class TransactionCoordinator:
             await self._delete_expired_ids()
 
     async def _delete_expired_ids(self) -> None:
-        async for partition, expired_ids in self._find(
+        async for partition, expired_ids in self._find_due(
             self._is_expired, "expire a transactional id"
         ):
             tombstones = [(transactional_id, None) for transactional_id in expired_ids]
@@ -288,17 +295,17 @@ class TransactionCoordinator:
         now_ms = self._clock.wall_ms() + self._clock.stored.since(transaction.last_update_ms)
         return state.is_expired(transaction, now_ms, self._config.transactional_id_expiration_ms)
 
-    async def _find(
+    async def _find_due(
         self, is_due: Callable[[Transaction], bool], work: Work
     ) -> AsyncIterator[tuple[TransactionPartition, list[str]]]:
         """Yield the transactional ids for which `work` is due, checking a few hundred per turn."""
         for partition in self.partitions.loaded():
-            for portion in portions(list(partition.transactions), str):
+            for batch_ids in tombstone_batches(list(partition.transactions), str):
                 await self._time_slices.wait()
-                if not partition.leads:
+                if not partition.is_leader:
                     break
                 due_ids = []
-                for entry in filter(None, map(partition.transactions.get, portion)):
+                for entry in filter(None, map(partition.transactions.get, batch_ids)):
                     try:
                         if entry.transaction is not None and is_due(entry.transaction):
                             due_ids.append(entry.transactional_id)
@@ -306,7 +313,7 @@ class TransactionCoordinator:
                         partition.isolate(error, work, entry, entry.transactional_id)
                 yield partition, due_ids
 
-    def _all(self) -> list[tuple[TransactionPartition, TransactionEntry, Transaction]]:
+    def _all_transactions(self) -> list[tuple[TransactionPartition, TransactionEntry, Transaction]]:
         return [
             (partition, entry, entry.transaction)
             for partition in self.partitions.loaded()

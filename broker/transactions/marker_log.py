@@ -18,39 +18,43 @@ TIMEOUT_MS = 10_000
 """How long to wait until all in-sync replicas have a marker. After that, the coordinator sends it
 again."""
 
-Outcomes = dict[TopicPartition, ErrorCode]
+PartitionErrors = dict[TopicPartition, ErrorCode]
 
 
-class MarkerLog:
+class MarkerAppender:
     """Appends markers on one broker."""
 
     def __init__(self, replicas: ReplicaManager, groups: GroupCoordinator) -> None:
         self._replicas = replicas
         self._groups = groups
 
-    async def append(self, marker: Marker, partitions: Iterable[TopicPartition]) -> Outcomes:
+    async def append(self, marker: Marker, partitions: Iterable[TopicPartition]) -> PartitionErrors:
         """Append a marker to each partition. Returns an error code for each once all in-sync
         replicas have it. After an error, the marker has to be sent again."""
-        outcomes: Outcomes = {}
-        waiting: dict[TopicPartition, asyncio.Future[ErrorCode]] = {}
-        for name in partitions:
+        codes: PartitionErrors = {}
+        futures: dict[TopicPartition, asyncio.Future[ErrorCode]] = {}
+        for topic_partition in partitions:
             try:
-                waiting[name] = self._begin(marker, name)
+                futures[topic_partition] = self._start_append(marker, topic_partition)
             except ApiError as error:
-                outcomes[name] = error.code
-        if waiting:
-            await asyncio.wait(waiting.values(), timeout=TIMEOUT_MS / 1_000)
-        for name, future in waiting.items():
+                codes[topic_partition] = error.code
+        if futures:
+            await asyncio.wait(futures.values(), timeout=TIMEOUT_MS / 1_000)
+        for topic_partition, future in futures.items():
             is_known = future.done() and not future.cancelled()
-            outcomes[name] = future.result() if is_known else ErrorCode.REQUEST_TIMED_OUT
-        return outcomes
+            codes[topic_partition] = future.result() if is_known else ErrorCode.REQUEST_TIMED_OUT
+        return codes
 
-    def _begin(self, marker: Marker, name: TopicPartition) -> "asyncio.Future[ErrorCode]":
-        if name.topic == OFFSETS_TOPIC:
-            return self._groups.partitions.at(name.partition).end_transaction(marker)
-        partition = self._replicas.partition(name.topic, name.partition)
+    def _start_append(
+        self, marker: Marker, topic_partition: TopicPartition
+    ) -> "asyncio.Future[ErrorCode]":
+        if topic_partition.topic == OFFSETS_TOPIC:
+            return self._groups.partitions.for_index(topic_partition.partition).end_transaction(
+                marker
+            )
+        partition = self._replicas.partition(topic_partition.topic, topic_partition.partition)
         if partition is None:
-            raise self._replicas.missing_partition_error(name)
+            raise self._replicas.missing_partition_error(topic_partition)
         end_offset = partition.end_transaction(marker).end_offset
         loop = asyncio.get_running_loop()
         if partition.high_watermark >= end_offset:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
 from broker.replica.producer_state import Marker
-from broker.transactions.marker_log import MarkerLog, Outcomes
+from broker.transactions.marker_log import MarkerAppender, PartitionErrors
 from broker.transactions.state import by_topic
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicPartition
@@ -42,48 +42,50 @@ knows a newer epoch or a later transaction of the producer, so this one has alre
 
 
 @dataclass(slots=True, eq=False)
-class _Waiting:
+class _QueuedMarker:
     """A marker that waits to be sent to one leader."""
 
     marker: Marker
     partitions: list[TopicPartition]
-    outcomes: "asyncio.Future[Outcomes]"
+    future: "asyncio.Future[PartitionErrors]"
 
 
 class MarkerSender:
     """Sends the markers of one broker's coordinator."""
 
     def __init__(
-        self, node_id: NodeId, replicas: ReplicaManager, markers: MarkerLog, peers: Peers
+        self, node_id: NodeId, replicas: ReplicaManager, appender: MarkerAppender, peers: Peers
     ) -> None:
         self._node_id = node_id
         self._replicas = replicas
-        self._markers = markers
+        self._appender = appender
         self._peers = peers
-        self._waiting: defaultdict[NodeId, list[_Waiting]] = defaultdict(list)
-        self._sending: dict[NodeId, asyncio.Task[None]] = {}
+        self._queued: defaultdict[NodeId, list[_QueuedMarker]] = defaultdict(list)
+        self._send_tasks: dict[NodeId, asyncio.Task[None]] = {}
 
     async def send(self, marker: Marker, partitions: Iterable[TopicPartition]) -> None:
         """Send the marker until every partition has it or was deleted. There is no deadline."""
-        left = set(partitions)
+        remaining = set(partitions)
         retry_s = RETRY_S
         retries = RetryLog(_log, "write a transaction marker", producer_id=marker.producer_id)
-        while left:
-            by_leader = self._by_leader(left)
+        while remaining:
+            by_leader = self._by_leader(remaining)
             sends = [
                 self._send_to_leader(marker, *item)
                 for item in by_leader.items()
                 if item[0] != NO_NODE
             ]
             errors = dict.fromkeys(by_leader.get(NO_NODE, ()), ErrorCode.LEADER_NOT_AVAILABLE)
-            for outcomes in await asyncio.gather(*sends):
+            for codes in await asyncio.gather(*sends):
                 errors |= {
-                    name: code for name, code in outcomes.items() if code not in _FINAL_CODES
+                    topic_partition: code
+                    for topic_partition, code in codes.items()
+                    if code not in _FINAL_CODES
                 }
-            left = set(errors)
-            if left:
-                name, code = errors.popitem()
-                retries.failed(code.name, partition=name)
+            remaining = set(errors)
+            if remaining:
+                topic_partition, code = errors.popitem()
+                retries.failed(code.name, partition=topic_partition)
                 await asyncio.sleep(retry_s)
                 retry_s = min(2 * retry_s, RETRY_S_MAX)
         retries.succeeded()
@@ -91,61 +93,65 @@ class MarkerSender:
     def _by_leader(self, partitions: set[TopicPartition]) -> dict[NodeId, list[TopicPartition]]:
         """The partitions by leader, without deleted ones. Those that have no leader are under
         NO_NODE."""
-        found: dict[NodeId, list[TopicPartition]] = {}
+        by_leader: dict[NodeId, list[TopicPartition]] = {}
         topics = self._replicas.image.topics
-        for name in sorted(partitions, key=str):
-            topic = topics.named(name.topic)
-            if topic is not None and name.partition < len(topic.partitions):
-                found.setdefault(topic.partitions[name.partition].leader, []).append(name)
-        return found
+        for topic_partition in sorted(partitions, key=str):
+            topic = topics.named(topic_partition.topic)
+            if topic is not None and topic_partition.partition < len(topic.partitions):
+                by_leader.setdefault(topic.partitions[topic_partition.partition].leader, []).append(
+                    topic_partition
+                )
+        return by_leader
 
     async def _send_to_leader(
         self, marker: Marker, leader: NodeId, partitions: list[TopicPartition]
-    ) -> Outcomes:
+    ) -> PartitionErrors:
         if leader == self._node_id:
-            return await self._markers.append(marker, partitions)
-        outcomes: asyncio.Future[Outcomes] = asyncio.get_running_loop().create_future()
-        self._waiting[leader].append(_Waiting(marker, partitions, outcomes))
-        if leader not in self._sending:
-            self._sending[leader] = asyncio.create_task(
+            return await self._appender.append(marker, partitions)
+        future: asyncio.Future[PartitionErrors] = asyncio.get_running_loop().create_future()
+        self._queued[leader].append(_QueuedMarker(marker, partitions, future))
+        if leader not in self._send_tasks:
+            self._send_tasks[leader] = asyncio.create_task(
                 self._send_all(leader), name=f"markers to {leader}"
             )
-        return await outcomes
+        return await future
 
     async def _send_all(self, leader: NodeId) -> None:
         try:
-            await self._send_waiting(leader)
+            await self._send_queued(leader)
         # Do this here rather than in a done callback, or a marker added before the callback would
         # be lost.
         finally:
-            del self._sending[leader]
+            del self._send_tasks[leader]
 
-    async def _send_waiting(self, leader: NodeId) -> None:
+    async def _send_queued(self, leader: NodeId) -> None:
         """Send waiting markers to this leader until there are none."""
-        while waiting := self._waiting[leader][:MARKERS_MAX]:
-            del self._waiting[leader][:MARKERS_MAX]
+        while waiting := self._queued[leader][:MARKERS_MAX]:
+            del self._queued[leader][:MARKERS_MAX]
             try:
                 response = await self._peers.send(leader, VERSION, _request(waiting))
-                by_producer = {marker.producer_id: _outcomes(marker) for marker in response.markers}
+                by_producer = {
+                    marker.producer_id: _error_codes(marker) for marker in response.markers
+                }
             except OSError:  # `Peers` has logged it.
                 by_producer = {}
             for marker in waiting:
-                lost = dict.fromkeys(marker.partitions, ErrorCode.REQUEST_TIMED_OUT)
+                timed_out = dict.fromkeys(marker.partitions, ErrorCode.REQUEST_TIMED_OUT)
                 if (
-                    not marker.outcomes.done()
+                    not marker.future.done()
                 ):  # Cancelled if this broker is no longer the coordinator.
-                    outcomes = by_producer.get(marker.marker.producer_id, {})
-                    marker.outcomes.set_result(lost | outcomes)
+                    codes = by_producer.get(marker.marker.producer_id, {})
+                    marker.future.set_result(timed_out | codes)
 
     async def close(self) -> None:
-        tasks = list(self._sending.values())
+        tasks = list(self._send_tasks.values())
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._peers.close()
 
 
-def _request(waiting: Iterable[_Waiting]) -> WriteTxnMarkersRequest:
+def _request(waiting: Iterable[_QueuedMarker]) -> WriteTxnMarkersRequest:
     return WriteTxnMarkersRequest(
         markers=[
             WritableTxnMarker(
@@ -164,7 +170,7 @@ def _request(waiting: Iterable[_Waiting]) -> WriteTxnMarkersRequest:
     )
 
 
-def _outcomes(result: WritableTxnMarkerResult) -> Outcomes:
+def _error_codes(result: WritableTxnMarkerResult) -> PartitionErrors:
     return {
         TopicPartition(topic.name, partition.partition_index): ErrorCode(partition.error_code)
         for topic in result.topics

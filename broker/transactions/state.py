@@ -23,10 +23,10 @@ from broker.replica.producer_state import EPOCH_MAX, TRANSACTION_V2, ProducerEpo
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
 
-NO_ID = -1
+NO_PRODUCER_ID = -1
 
 
-class Status(IntEnum):
+class TransactionStatus(IntEnum):
     """Kafka's numbers, as they are stored in the log."""
 
     EMPTY = 0
@@ -42,10 +42,10 @@ class Status(IntEnum):
         return self.name.title().replace("_", "")
 
 
-PREPARED = (Status.PREPARE_COMMIT, Status.PREPARE_ABORT)
+PREPARED = (TransactionStatus.PREPARE_COMMIT, TransactionStatus.PREPARE_ABORT)
 """The decision is committed, but some partitions may not have their markers yet."""
 
-COMPLETE = (Status.COMPLETE_COMMIT, Status.COMPLETE_ABORT)
+COMPLETE = (TransactionStatus.COMPLETE_COMMIT, TransactionStatus.COMPLETE_ABORT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,15 +57,16 @@ class Transaction:
     epoch: int
     timeout_ms: int
     last_update_ms: int
-    status: Status = Status.EMPTY
+    status: TransactionStatus = TransactionStatus.EMPTY
     partitions: frozenset[TopicPartition] = frozenset()
     """Partitions of the open transaction."""
     start_ms: int = -1
-    previous_producer_id: int = NO_ID
-    """The producer id that went with the previous epoch. It is NO_ID if nobody may continue from
-    there, because another producer has started or this one has used its current epoch."""
-    next_producer_id: int = NO_ID
-    """The producer id to use after this transaction; NO_ID if it stays the same."""
+    previous_producer_id: int = NO_PRODUCER_ID
+    """The producer id that went with the previous epoch. It is NO_PRODUCER_ID if nobody may
+    continue from there, because another producer has started or this one has used its current
+    epoch."""
+    next_producer_id: int = NO_PRODUCER_ID
+    """The producer id to use after this transaction; NO_PRODUCER_ID if it stays the same."""
     version: int = 0
     """Transaction version that the producer uses. In PREPARED, it is TRANSACTION_V2 only if the
     epoch was raised for the markers."""
@@ -73,7 +74,7 @@ class Transaction:
     @property
     def producer(self) -> ProducerEpoch:
         """The producer id and epoch that the producer should use."""
-        if self.next_producer_id != NO_ID:
+        if self.next_producer_id != NO_PRODUCER_ID:
             return ProducerEpoch(self.next_producer_id, 0)
         return ProducerEpoch(self.producer_id, self.epoch)
 
@@ -81,17 +82,17 @@ class Transaction:
     def previous_producer(self) -> ProducerEpoch | None:
         """The same producer's previous id and epoch, if it may have missed the response with the
         current ones, so that its request may be a retry."""
-        if self.previous_producer_id == NO_ID:
+        if self.previous_producer_id == NO_PRODUCER_ID:
             return None
         return ProducerEpoch(self.previous_producer_id, (self.epoch or EPOCH_MAX) - 1)
 
 
 def by_topic(partitions: Iterable[TopicPartition]) -> dict[str, list[int]]:
     """Partition numbers by topic; topics and numbers are sorted."""
-    found: dict[str, list[int]] = {}
+    indexes_by_topic: dict[str, list[int]] = {}
     for partition in sorted(partitions, key=lambda name: (name.topic, name.partition)):
-        found.setdefault(partition.topic, []).append(partition.partition)
-    return found
+        indexes_by_topic.setdefault(partition.topic, []).append(partition.partition)
+    return indexes_by_topic
 
 
 def is_last_epoch(epoch: int) -> bool:
@@ -126,14 +127,19 @@ def init_producer(
             producer_id=new_id, epoch=0, timeout_ms=timeout_ms, last_update_ms=now_ms
         )
     updated = replace(
-        transaction, status=Status.EMPTY, timeout_ms=timeout_ms, last_update_ms=now_ms, start_ms=-1
+        transaction,
+        status=TransactionStatus.EMPTY,
+        timeout_ms=timeout_ms,
+        last_update_ms=now_ms,
+        start_ms=-1,
     )
     if expected is not None:
         check_expected_producer(transaction, expected)
         if expected == transaction.previous_producer:
             return updated  # It has a new epoch already.
     updated = replace(
-        updated, previous_producer_id=NO_ID if expected is None else transaction.producer_id
+        updated,
+        previous_producer_id=NO_PRODUCER_ID if expected is None else transaction.producer_id,
     )
     if is_last_epoch(transaction.epoch):
         return replace(updated, producer_id=new_id, epoch=0)
@@ -147,7 +153,7 @@ def check_expected_producer(transaction: Transaction, expected: ProducerEpoch) -
         ApiError: PRODUCER_FENCED: another producer has begun since.
     """
     if expected not in (transaction.producer, transaction.previous_producer):
-        raise _fenced(transaction)
+        raise _fenced_error(transaction)
 
 
 def add_partitions(
@@ -162,15 +168,15 @@ def add_partitions(
     Raises:
         ApiError: INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED.
     """
-    transaction = _checked(transaction, producer)
-    if transaction.status is not Status.ONGOING:
+    transaction = _check_producer(transaction, producer)
+    if transaction.status is not TransactionStatus.ONGOING:
         return replace(
             transaction,
-            status=Status.ONGOING,
+            status=TransactionStatus.ONGOING,
             partitions=partitions,
             start_ms=now_ms,
             last_update_ms=now_ms,
-            previous_producer_id=NO_ID,
+            previous_producer_id=NO_PRODUCER_ID,
             version=version,
         )
     if partitions <= transaction.partitions:
@@ -189,11 +195,13 @@ def check_partition(
     Raises:
         ApiError: As `add_partitions`; CONCURRENT_TRANSACTIONS: the transaction is being completed.
     """
-    transaction = _checked(transaction, producer)
+    transaction = _check_producer(transaction, producer)
     if transaction.status in PREPARED:
         raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, "the transaction is being completed")
-    is_in = transaction.status is Status.ONGOING and partition in transaction.partitions
-    return ErrorCode.NONE if is_in else ErrorCode.TRANSACTION_ABORTABLE
+    is_in_transaction = (
+        transaction.status is TransactionStatus.ONGOING and partition in transaction.partitions
+    )
+    return ErrorCode.NONE if is_in_transaction else ErrorCode.TRANSACTION_ABORTABLE
 
 
 def end_transaction(
@@ -219,23 +227,25 @@ def end_transaction(
             has ended the last one the other way.
     """
     if transaction is None:
-        raise _unknown(producer)
+        raise _unknown_producer_error(producer)
     is_v2 = version >= TRANSACTION_V2
-    status = Status.PREPARE_COMMIT if is_commit else Status.PREPARE_ABORT
-    complete = Status.COMPLETE_COMMIT if is_commit else Status.COMPLETE_ABORT
+    status = TransactionStatus.PREPARE_COMMIT if is_commit else TransactionStatus.PREPARE_ABORT
+    complete_status = (
+        TransactionStatus.COMPLETE_COMMIT if is_commit else TransactionStatus.COMPLETE_ABORT
+    )
     if is_v2 and transaction.status in COMPLETE and producer == transaction.previous_producer:
-        if transaction.status is complete:
+        if transaction.status is complete_status:
             return transaction
         if is_commit:
             # The coordinator has aborted the transaction. Applications recover from being fenced,
             # but not from INVALID_TXN_STATE (KAFKA-20785).
-            raise _fenced(transaction)
+            raise _fenced_error(transaction)
         raise ApiError(
             ErrorCode.INVALID_TXN_STATE, f"the transaction is {transaction.status.title}"
         )
-    transaction = _checked(transaction, producer)
-    if transaction.status is not Status.ONGOING:
-        if not is_v2 and transaction.status is complete:
+    transaction = _check_producer(transaction, producer)
+    if transaction.status is not TransactionStatus.ONGOING:
+        if not is_v2 and transaction.status is complete_status:
             return transaction
         if not is_v2 or is_commit:
             raise ApiError(ErrorCode.INVALID_TXN_STATE, "no transaction is open")
@@ -248,7 +258,7 @@ def end_transaction(
 def _with_next_epoch(transaction: Transaction, new_id: int) -> Transaction:
     """Raise the epoch for the markers, so that partitions refuse late batches of this
     transaction."""
-    next_id = new_id if is_last_epoch(transaction.epoch) else NO_ID
+    next_id = new_id if is_last_epoch(transaction.epoch) else NO_PRODUCER_ID
     return replace(
         transaction,
         epoch=transaction.epoch + 1,
@@ -263,66 +273,73 @@ def fence_producer(transaction: Transaction, new_id: int, now_ms: int) -> Transa
 
     `new_id` is an unused producer id, if there are no epochs left.
     """
-    assert transaction.status is Status.ONGOING, f"nothing to abort: {transaction.status.title}"
+    assert transaction.status is TransactionStatus.ONGOING, (
+        f"nothing to abort: {transaction.status.title}"
+    )
     aborted = replace(
-        transaction, status=Status.PREPARE_ABORT, last_update_ms=now_ms, version=TRANSACTION_V2
+        transaction,
+        status=TransactionStatus.PREPARE_ABORT,
+        last_update_ms=now_ms,
+        version=TRANSACTION_V2,
     )
     return _with_next_epoch(aborted, new_id)
 
 
 def complete_transaction(transaction: Transaction, now_ms: int) -> Transaction:
     """Return the state after all partitions have received their markers."""
-    is_commit = transaction.status is Status.PREPARE_COMMIT
+    is_commit = transaction.status is TransactionStatus.PREPARE_COMMIT
     updated = replace(
         transaction,
-        status=Status.COMPLETE_COMMIT if is_commit else Status.COMPLETE_ABORT,
+        status=TransactionStatus.COMPLETE_COMMIT if is_commit else TransactionStatus.COMPLETE_ABORT,
         partitions=frozenset(),
         last_update_ms=now_ms,
     )
-    if transaction.next_producer_id == NO_ID:
+    if transaction.next_producer_id == NO_PRODUCER_ID:
         return updated
     return replace(
         updated,
         producer_id=transaction.next_producer_id,
         epoch=0,
         previous_producer_id=transaction.producer_id,
-        next_producer_id=NO_ID,
+        next_producer_id=NO_PRODUCER_ID,
     )
 
 
 def is_timed_out(transaction: Transaction, now_ms: int) -> bool:
     """Whether the transaction has exceeded its timeout."""
     return (
-        transaction.status is Status.ONGOING
+        transaction.status is TransactionStatus.ONGOING
         and now_ms - transaction.start_ms >= transaction.timeout_ms
     )
 
 
 def is_expired(transaction: Transaction, now_ms: int, expiration_ms: int) -> bool:
     """Whether the transactional id was not used for `expiration_ms`, so that it may be deleted."""
-    is_idle = transaction.status is not Status.ONGOING and transaction.status not in PREPARED
+    is_idle = (
+        transaction.status is not TransactionStatus.ONGOING and transaction.status not in PREPARED
+    )
     return is_idle and now_ms - transaction.last_update_ms >= expiration_ms
 
 
-def _checked(transaction: Transaction | None, producer: ProducerEpoch) -> Transaction:
+def _check_producer(transaction: Transaction | None, producer: ProducerEpoch) -> Transaction:
     """`transaction`, after checking that it belongs to this producer id and epoch.
 
     Raises:
         ApiError.
     """
     if transaction is None or transaction.producer_id != producer.producer_id:
-        raise _unknown(producer)
+        raise _unknown_producer_error(producer)
     if transaction.epoch != producer.epoch:
-        raise _fenced(transaction)
+        raise _fenced_error(transaction)
     return transaction
 
 
-def _unknown(producer: ProducerEpoch) -> ApiError:
+def _unknown_producer_error(producer: ProducerEpoch) -> ApiError:
     why = f"producer id {producer.producer_id} does not belong to the transactional id"
     return ApiError(ErrorCode.INVALID_PRODUCER_ID_MAPPING, why)
 
 
-def _fenced(transaction: Transaction) -> ApiError:
+def _fenced_error(transaction: Transaction) -> ApiError:
     why = (
         f"fenced by epoch {transaction.epoch}: another producer has started, or this producer's "
         "transaction timed out"

@@ -9,7 +9,7 @@ Source: Kafka's transaction-coordinator schemas.
 import struct
 from dataclasses import dataclass
 
-from broker.transactions.state import NO_ID, Status, Transaction, by_topic
+from broker.transactions.state import NO_PRODUCER_ID, Transaction, TransactionStatus, by_topic
 from klamm.common.ids import TopicPartition
 from klamm.protocol.embedded import Embedded
 from klamm.protocol.errors import MalformedFrameError
@@ -18,7 +18,7 @@ from klamm.storage.records import NewRecord
 
 _KEY = struct.Struct(">hh")
 
-DEAD = 6
+DEAD_STATUS = 6
 """The status that Kafka writes in a record that deletes the id."""
 
 
@@ -31,8 +31,8 @@ class PartitionsOfTopic:
 @dataclass(slots=True, kw_only=True)
 class TransactionLogValue:
     producer_id: Int64 = 0
-    previous_producer_id: Int64 = wire("1+", default=NO_ID, tag=0)
-    next_producer_id: Int64 = wire("1+", default=NO_ID, tag=1)
+    previous_producer_id: Int64 = wire("1+", default=NO_PRODUCER_ID, tag=0)
+    next_producer_id: Int64 = wire("1+", default=NO_PRODUCER_ID, tag=1)
     producer_epoch: Int16 = 0
     transaction_timeout_ms: Int32 = 0
     transaction_status: Int8 = 0
@@ -42,8 +42,8 @@ class TransactionLogValue:
     client_transaction_version: Int16 = wire("1+", default=0, tag=2)
 
 
-_CLASSIC = Embedded(TransactionLogValue, 0)
-_FLEXIBLE = Embedded(TransactionLogValue, 1, is_flexible=True)
+_V0_CODEC = Embedded(TransactionLogValue, 0)
+_V1_CODEC = Embedded(TransactionLogValue, 1, is_flexible=True)
 
 
 class CorruptTransactionRecordError(ValueError):
@@ -71,7 +71,7 @@ def transaction_record(transactional_id: str, transaction: Transaction | None) -
         transaction_start_timestamp_ms=transaction.start_ms,
         client_transaction_version=transaction.version,
     )
-    return NewRecord(key=key, value=_FLEXIBLE.write(value))
+    return NewRecord(key=key, value=_V1_CODEC.write(value))
 
 
 def read(key: bytes | None, value: bytes | None) -> tuple[str, Transaction | None] | None:
@@ -94,16 +94,16 @@ def read(key: bytes | None, value: bytes | None) -> tuple[str, Transaction | Non
 
 
 def _transaction(value: bytes) -> Transaction | None:
-    codec = _CLASSIC if value[:2] == b"\0\0" else _FLEXIBLE
+    codec = _V0_CODEC if value[:2] == b"\0\0" else _V1_CODEC
     stored = codec.read(value)
-    if stored.transaction_status == DEAD:
+    if stored.transaction_status == DEAD_STATUS:
         return None
     return Transaction(
         producer_id=stored.producer_id,
         epoch=stored.producer_epoch,
         timeout_ms=stored.transaction_timeout_ms,
         last_update_ms=stored.transaction_last_update_timestamp_ms,
-        status=Status(stored.transaction_status),
+        status=TransactionStatus(stored.transaction_status),
         partitions=frozenset(
             TopicPartition(transaction_partition.topic, number)
             for transaction_partition in stored.transaction_partitions or ()

@@ -31,9 +31,9 @@ ADD_PARTITIONS_VERSION = 5
 REPLACED_CHECK_S = 0.25
 """How often a leader that waits for the coordinator checks whether it may have been replaced."""
 
-Outcomes = dict[TopicPartition, ErrorCode]
+PartitionErrors = dict[TopicPartition, ErrorCode]
 
-Verified = Mapping[TopicPartition, Offset | ApiError]
+VerificationResults = Mapping[TopicPartition, Offset | ApiError]
 """For each partition either the error for the producer, or the argument `verification_guard` of
 `Partition.append_as_leader`."""
 
@@ -52,14 +52,14 @@ coordinator."""
 class _Queue:
     """The batches of one producer epoch that wait for verification. It exists while any do."""
 
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Ensures that they are appended in the order in which they arrived."""
     is_fenced: bool = False
     """Whether the coordinator has fenced this epoch. That is permanent, so the remaining batches
     are refused without asking again, which would cost the coordinator a commit for each."""
 
 
-class Verification:
+class TransactionVerifier:
     """Verifies transactional batches on one broker."""
 
     def __init__(
@@ -80,8 +80,8 @@ class Verification:
     def is_needed(self, producer: ProducerEpoch, partition: TopicPartition) -> bool:
         """Whether the producer's open transaction has no records in this partition yet. If it does,
         the coordinator need not be asked."""
-        found = self._replicas.partition(partition.topic, partition.partition)
-        return found is not None and not in_transaction(found.producers.table, *producer)
+        replica = self._replicas.partition(partition.topic, partition.partition)
+        return replica is not None and not in_transaction(replica.producers.table, *producer)
 
     async def verify(
         self,
@@ -89,8 +89,8 @@ class Verification:
         producer: ProducerEpoch,
         partitions: Iterable[TopicPartition],
         *,
-        adds: bool,
-    ) -> Verified:
+        adds_partitions: bool,
+    ) -> VerificationResults:
         """Whether the producer may write to these partitions, which this broker leads.
 
         If callers append right after this returns, without another `await`, the batches of one
@@ -100,71 +100,91 @@ class Verification:
             transactional_id: The producer's transactional id.
             producer: The producer id and epoch in the batches.
             partitions: The partitions that it wants to write to.
-            adds: Whether to add any missing partitions to the transaction (transaction version 2).
+            adds_partitions: Whether to add any missing partitions to the transaction
+                (transaction version 2).
         """
         queue = self._queues.setdefault((transactional_id, producer), _Queue())
-        async with queue.turn:
+        async with queue.lock:
             partitions = list(partitions)
-            ends = self._last_ends(producer, partitions)
-            unverified = [name for name in ends if self.is_needed(producer, name)]
+            last_ends = self._last_ends(producer, partitions)
+            unverified = [
+                topic_partition
+                for topic_partition in last_ends
+                if self.is_needed(producer, topic_partition)
+            ]
             if not unverified or not (
-                adds or self._dynamic.transaction_partition_verification_enable
+                adds_partitions or self._dynamic.transaction_partition_verification_enable
             ):
-                return ends
+                return last_ends
             if queue.is_fenced:
-                outcomes = dict.fromkeys(unverified, ErrorCode.INVALID_PRODUCER_EPOCH)
+                codes = dict.fromkeys(unverified, ErrorCode.INVALID_PRODUCER_EPOCH)
             else:
-                outcomes = await self._call_coordinator(
-                    transactional_id, producer, unverified, adds
+                codes = await self._call_coordinator(
+                    transactional_id, producer, unverified, adds_partitions
                 )
-                queue.is_fenced = ErrorCode.INVALID_PRODUCER_EPOCH in outcomes.values()
-            if adds:
+                queue.is_fenced = ErrorCode.INVALID_PRODUCER_EPOCH in codes.values()
+            if adds_partitions:
                 # The coordinator may have completed the previous transaction first, whose markers
                 # have moved the ends. Late batches of this transaction are refused by their epoch.
-                ends = self._last_ends(producer, partitions)
-            refused = {name: code for name, code in outcomes.items() if code is not ErrorCode.NONE}
-            return {**ends, **{name: _refusal(code, name) for name, code in refused.items()}}
+                last_ends = self._last_ends(producer, partitions)
+            errors = {
+                topic_partition: code
+                for topic_partition, code in codes.items()
+                if code is not ErrorCode.NONE
+            }
+            return {
+                **last_ends,
+                **{
+                    topic_partition: _verification_error(code, topic_partition)
+                    for topic_partition, code in errors.items()
+                },
+            }
 
     def _last_ends(
         self, producer: ProducerEpoch, partitions: Iterable[TopicPartition]
     ) -> dict[TopicPartition, Offset]:
-        ends: dict[TopicPartition, Offset] = {}
-        for name in partitions:
-            found = self._replicas.partition(name.topic, name.partition)
-            if found is not None:
-                ends[name] = last_marker_offset(found.producers.table, producer.producer_id)
-        return ends
+        last_ends: dict[TopicPartition, Offset] = {}
+        for topic_partition in partitions:
+            replica = self._replicas.partition(topic_partition.topic, topic_partition.partition)
+            if replica is not None:
+                last_ends[topic_partition] = last_marker_offset(
+                    replica.producers.table, producer.producer_id
+                )
+        return last_ends
 
     async def _call_coordinator(
         self,
         transactional_id: str,
         producer: ProducerEpoch,
         partitions: list[TopicPartition],
-        adds: bool,
-    ) -> Outcomes:
+        adds_partitions: bool,
+    ) -> PartitionErrors:
         """Ask the coordinator. Returns for each partition NONE, or the error code for the
         producer."""
         coordinator = coordinator_of(transactional_id, TRANSACTIONS_TOPIC, self._replicas.image)
         try:
             if coordinator == self._node_id:
-                if adds:
-                    found = await self._coordinator.add_partitions(
+                if adds_partitions:
+                    codes = await self._coordinator.add_partitions(
                         transactional_id, producer, partitions, 2
                     )
                 else:
-                    found = await self._coordinator.verify_partitions(
+                    codes = await self._coordinator.verify_partitions(
                         transactional_id, producer, partitions
                     )
             else:
                 async with self._while_leading(partitions):
-                    found = await self._call_peer(
-                        coordinator, transactional_id, producer, partitions, adds
+                    codes = await self._call_peer(
+                        coordinator, transactional_id, producer, partitions, adds_partitions
                     )
         except ApiError as error:
-            found = dict.fromkeys(partitions, error.code)
+            codes = dict.fromkeys(partitions, error.code)
         except OSError:
-            found = dict.fromkeys(partitions, ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        return {name: _PRODUCER_ERRORS.get(code, code) for name, code in found.items()}
+            codes = dict.fromkeys(partitions, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        return {
+            topic_partition: _PRODUCER_ERRORS.get(code, code)
+            for topic_partition, code in codes.items()
+        }
 
     @asynccontextmanager
     async def _while_leading(self, partitions: list[TopicPartition]) -> AsyncIterator[None]:
@@ -175,20 +195,22 @@ class Verification:
             TimeoutError: The block was ended.
         """
         loop = asyncio.get_running_loop()
-        limit = asyncio.timeout(None)
+        timeout = asyncio.timeout(None)
         timer: asyncio.TimerHandle
 
         def check() -> None:
             nonlocal timer
-            replicas = (self._replicas.partition(*name) for name in partitions)
+            replicas = (
+                self._replicas.partition(*topic_partition) for topic_partition in partitions
+            )
             if all(replica and replica.leader and replica.may_be_replaced for replica in replicas):
-                limit.reschedule(loop.time())
+                timeout.reschedule(loop.time())
             else:
                 timer = loop.call_later(REPLACED_CHECK_S, check)
 
         timer = loop.call_later(REPLACED_CHECK_S, check)
         try:
-            async with limit:
+            async with timeout:
                 yield
         finally:
             timer.cancel()
@@ -199,15 +221,15 @@ class Verification:
         transactional_id: str,
         producer: ProducerEpoch,
         partitions: list[TopicPartition],
-        adds: bool,
-    ) -> Outcomes:
+        adds_partitions: bool,
+    ) -> PartitionErrors:
         request = AddPartitionsToTxnRequest(
             transactions=[
                 AddPartitionsToTxnTransaction(
                     transactional_id=transactional_id,
                     producer_id=producer.producer_id,
                     producer_epoch=producer.epoch,
-                    verify_only=not adds,
+                    verify_only=not adds_partitions,
                     topics=[
                         AddPartitionsToTxnTopic(name=topic, partitions=indexes)
                         for topic, indexes in by_topic(partitions).items()
@@ -231,7 +253,7 @@ class Verification:
         self._peers.close()
 
 
-def _refusal(code: ErrorCode, partition: TopicPartition) -> ApiError:
+def _verification_error(code: ErrorCode, partition: TopicPartition) -> ApiError:
     if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
         return ApiError(code, "the transaction coordinator is not available yet")
     return ApiError(code, f"{partition} is not in the producer's open transaction")

@@ -5,9 +5,9 @@ from broker.groups.coordinator import GroupCoordinator
 from broker.peers import Connect, Peers, tcp_connector
 from broker.replica.manager import ReplicaManager
 from broker.transactions.coordinator import ProducerIdSource, TransactionCoordinator
-from broker.transactions.marker_log import MarkerLog
+from broker.transactions.marker_log import MarkerAppender
 from broker.transactions.markers import MarkerSender
-from broker.transactions.verification import Verification
+from broker.transactions.verification import TransactionVerifier
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.image import MetadataImage
 
@@ -29,7 +29,7 @@ class Transactions:
         def image() -> MetadataImage:
             return replicas.image
 
-        self.markers = MarkerLog(replicas, groups)
+        self.markers = MarkerAppender(replicas, groups)
         """Appends the markers that other brokers' coordinators send."""
         sender = MarkerSender(
             config.node_id,
@@ -38,7 +38,7 @@ class Transactions:
             Peers(config, image, connect or tcp_connector(config, "markers")),
         )
         self.coordinator = TransactionCoordinator(config, replicas, clock, producer_ids, sender)
-        self.verification = Verification(
+        self.verification = TransactionVerifier(
             config,
             replicas,
             self.coordinator,

@@ -36,9 +36,9 @@ def _offset_headers(number: int) -> tuple[object, ...]:
 
 FILLED = (
     Cache(reader.uuid_of, lambda _: (uuid4().bytes,)),
-    Cache(led_partitions._remembered, lambda number: (f"passing-{number}", 3)),
+    Cache(led_partitions._cached_for_short_keys, lambda number: (f"passing-{number}", 3)),
     Cache(group_records._headers, lambda number: (uuid4().int, number)),
-    Cache(group_records._seen_topic, _offset_headers),
+    Cache(group_records._decode_topic_identity, _offset_headers),
 )
 """The caches to which the load keeps adding entries. All of them are in the broker."""
 

@@ -28,7 +28,7 @@ from broker.replica.isr import IsrChange, IsrResponse
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.partition_manager import SharePartitions
-from broker.shares.sessions import Member
+from broker.shares.sessions import MemberKey
 from broker.transactions.coordinator import TransactionCoordinator
 from broker.transactions.wiring import Transactions
 from controller.plan.losses import LostReplica, ReportedEnd
@@ -465,7 +465,7 @@ class SimBroker:
             return
         reply(b"".join(map(bytes, answered))[SIZE_BYTES:])
 
-    def on_closed(self, member: Member) -> None:
+    def on_closed(self, member: MemberKey) -> None:
         """The connection of this member of a share group was closed."""
 
         async def end_session(shares: SharePartitions) -> None:

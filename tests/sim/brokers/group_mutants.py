@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from broker.coordination.record_writer import Outcome
+from broker.coordination.record_writer import WriteCallback
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.group_partition import GroupPartition
@@ -26,7 +26,7 @@ def _free_at_once(self: ConsumerGroup, *more: Any) -> Any:
 
 
 def _before_it_is_committed(
-    self: GroupPartition, group_id: str, offsets: Any, outcome: Outcome
+    self: GroupPartition, group_id: str, offsets: Any, outcome: WriteCallback
 ) -> None:
     self.entry(group_id).offsets.update(offsets)
     outcome(ErrorCode.NONE)

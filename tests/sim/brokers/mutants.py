@@ -13,7 +13,7 @@ from unittest import mock
 from broker.api import group_offsets
 from broker.coordination.coordinated_partition import CoordinatedPartition
 from broker.coordination.led_partitions import LedPartitions
-from broker.coordination.record_writer import Outcome, RecordWriter
+from broker.coordination.record_writer import RecordWriter, WriteCallback
 from broker.groups.group_partition import GroupPartition
 from broker.replica import producer_state
 from broker.replica.aborted_transactions import AbortedTxn
@@ -22,7 +22,7 @@ from broker.replica.producer_state import Marker, ProducerEpoch
 from broker.replica.producer_state_manager import ProducerStateManager
 from broker.transactions import state
 from broker.transactions.markers import MarkerSender
-from broker.transactions.state import Status, Transaction
+from broker.transactions.state import Transaction, TransactionStatus
 from broker.transactions.transaction_partition import Change, TransactionEntry, TransactionPartition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset, TopicPartition
@@ -47,11 +47,11 @@ Send = Callable[..., Any]
 
 _send = MarkerSender.send
 _aborted_between = ProducerStateManager.aborted_between
-_on_ended = GroupPartition._on_ended
+_on_ended = GroupPartition._replay_marker
 _commit = GroupPartition.commit_in_transaction
 _begun = state.init_producer
 _write = TransactionPartition.write
-_at = LedPartitions.at
+_at = LedPartitions.for_index
 
 
 def _those_that_begin_there(
@@ -94,7 +94,10 @@ def _same_epoch(known: Transaction | None, *more: Any) -> Transaction:
 
 def _forgotten(known: Transaction, new_id: int, now_ms: int) -> Transaction:
     return replace(
-        known, status=Status.COMPLETE_ABORT, epoch=known.epoch + 1, partitions=frozenset()
+        known,
+        status=TransactionStatus.COMPLETE_ABORT,
+        epoch=known.epoch + 1,
+        partitions=frozenset(),
     )
 
 
@@ -114,7 +117,7 @@ def _hold_anyway(self: GroupPartition, marker: Marker) -> None:
     _on_ended(self, marker._replace(is_commit=True))
 
 
-def _before_it_is_committed(self: RecordWriter, end_offset: Offset, outcome: Outcome) -> None:
+def _before_it_is_committed(self: RecordWriter, end_offset: Offset, outcome: WriteCallback) -> None:
     self._loop.call_soon(outcome, ErrorCode.NONE)
 
 
@@ -135,13 +138,13 @@ def _replayed_late(
 ) -> None:
     """Adds partitions only when the record is committed, and lets others decide meanwhile."""
     is_addition = entry.transaction is not None and any(
-        to is not None and to.status is Status.ONGOING for _, to in changes
+        to is not None and to.status is TransactionStatus.ONGOING for _, to in changes
     )
     if not is_addition:
         _write(self, entry, changes)
         return
-    end_offset = self._log.append([self.encode(change) for change in changes])
-    self._log.on_committed(end_offset, lambda code: self.replay(changes))
+    end_offset = self._writer.append([self.encode(change) for change in changes])
+    self._writer.on_committed(end_offset, lambda code: self.replay(changes))
 
 
 async def _without_asking(*_: object) -> None:
@@ -216,12 +219,12 @@ MUTANTS = (
     Mutant(
         "aborted offsets are valid",
         "offsets take effect even if their transaction is aborted",
-        _patch(GroupPartition, "_on_ended", _hold_anyway),
+        _patch(GroupPartition, "_replay_marker", _hold_anyway),
     ),
     Mutant(
         "unstable offsets are returned",
         "requests for stable offsets ignore open transactions (KIP-447)",
-        _patch(GroupPartition, "unstable", lambda *_: set()),
+        _patch(GroupPartition, "unstable_partitions", lambda *_: set()),
         "heirs",
     ),
     Mutant(
@@ -245,7 +248,7 @@ MUTANTS = (
         "a coordinator sends fatal errors for as long as its metadata says that it leads",
         lambda: [
             (CoordinatedPartition, "confirm", _without_asking),
-            (LedPartitions, "at", _at_any_time),
+            (LedPartitions, "for_index", _at_any_time),
         ],
     ),
     Mutant(

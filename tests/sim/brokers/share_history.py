@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from broker.groups.share_records import DeliveriesValue
-from broker.shares.deliveries import FINISHED, RecordState
+from broker.shares.deliveries import FINISHED_STATES, RecordState
 from klamm.common.ids import NodeId
 from tests.sim.brokers.applications import IN
 
@@ -121,7 +121,7 @@ class History:
         finished = {
             offset
             for batch in stored.state_batches
-            if batch.delivery_state in (*FINISHED, RecordState.ARCHIVING)
+            if batch.delivery_state in (*FINISHED_STATES, RecordState.ARCHIVING)
             for offset in range(batch.first_offset, batch.last_offset + 1)
         }
         accepted = {offset for offset in self._accepted_s if offset >= stored.start_offset}

@@ -11,21 +11,21 @@ from broker.groups.share import ShareGroup
 from broker.groups.share_records import DELIVERIES, DeliveriesValue, key_of
 from broker.replica.partition import Partition as Replica
 from broker.shares import reading, share_partition
-from broker.shares.deliveries import Deliveries, RecordState, Run
+from broker.shares.deliveries import Deliveries, OffsetRun, RecordState
 from broker.shares.partition_manager import SharePartitions
 from broker.shares.selection import Selection
 from broker.shares.share_partition import SharePartition, StoredDeliveries
-from broker.shares.stored_state import StoredState
+from broker.shares.stored_state import ShareStateClient
 from klamm.storage.record_batch import BatchHeader, peek_header
 from tests.sim.planting import Mutant, Patch
 
 _acknowledge = SharePartition.acknowledge
-_read = StoredState.read
-_readable = Deliveries._readable
+_read = ShareStateClient.read
+_readable = Deliveries._runs_in_read_range
 _examine = Selection._examine
 _acquire = SharePartition.acquire
 _begin_session = SharePartitions.begin_session
-_fill = reading.fill
+_fill = reading.fill_selection
 
 
 def _before_it_is_stored(self: SharePartition, *given: Any) -> Coroutine[object, object, None]:
@@ -33,7 +33,7 @@ def _before_it_is_stored(self: SharePartition, *given: Any) -> Coroutine[object,
     return asyncio.sleep(0)
 
 
-async def _only_the_start(self: StoredState, *partition: Any) -> StoredDeliveries:
+async def _only_the_start(self: ShareStateClient, *partition: Any) -> StoredDeliveries:
     return replace(await _read(self, *partition), runs=[])
 
 
@@ -43,7 +43,7 @@ def _of_any_leader(
     return CoordinatorResult([self._record(DELIVERIES, key_of(partition), value)], response=True)
 
 
-def _without_locks(self: Deliveries, *read: Any) -> Iterator[Run]:
+def _without_locks(self: Deliveries, *read: Any) -> Iterator[OffsetRun]:
     for run in _readable(self, *read):
         yield (
             run._replace(state=RecordState.AVAILABLE) if run.state is RecordState.ACQUIRED else run
@@ -99,7 +99,7 @@ MUTANTS = (
     Mutant(
         "new leader forgets accepted records",
         "the next leader knows only where the group continues, not what is finished after that",
-        _patch(StoredState, "read", _only_the_start),
+        _patch(ShareStateClient, "read", _only_the_start),
         LEADERS,
     ),
     Mutant(
@@ -115,7 +115,7 @@ MUTANTS = (
         "locked records are delivered",
         "members get records that are with other members",
         lambda: [
-            (Deliveries, "_readable", _without_locks),
+            (Deliveries, "_runs_in_read_range", _without_locks),
             (Deliveries, "available", _all_unfinished),
         ],
         SHARES,
@@ -159,7 +159,7 @@ MUTANTS = (
     Mutant(
         "cold records are archived",
         "a read that returns nothing, because it needs the disk, is taken for a gap",
-        _patch(share_partition, "fill", _nothing_is_a_gap),
+        _patch(share_partition, "fill_selection", _nothing_is_a_gap),
         "cold shares",
     ),
     Mutant(

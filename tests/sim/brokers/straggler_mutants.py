@@ -22,7 +22,7 @@ def _check_once() -> list[Patch]:
 
     def check(services: BrokerServices, request: Any, *more: Any, **options: Any) -> Any:
         if any(request is earlier for earlier in checked):
-            return services.groups.partitions.of(request.group_id)
+            return services.groups.partitions.for_key(request.group_id)
         checked.append(request)
         return check_commit(services, request, *more, **options)
 
@@ -62,7 +62,7 @@ MUTANTS = (
     Mutant(
         "batch for a former topic",
         "a batch that has waited for its verification is appended to the next topic of that name",
-        _patch(produce, "_replaced", lambda *_: {}),
+        _patch(produce, "_replaced_replica_errors", lambda *_: {}),
         "given up",
     ),
     Mutant(

@@ -12,12 +12,12 @@ from unittest import mock
 from broker.replica.leader import LeaderState
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
-from broker.transactions.state import Status, Transaction
+from broker.transactions.state import Transaction, TransactionStatus
 from broker.transactions.transaction_partition import Change, TransactionPartition
 from klamm.common.errors import KlammError
 from klamm.common.ids import Epoch, Offset
 
-COMMITS = Status.PREPARE_COMMIT, Status.COMPLETE_COMMIT
+COMMITS = TransactionStatus.PREPARE_COMMIT, TransactionStatus.COMPLETE_COMMIT
 
 
 class _Pending(NamedTuple):
@@ -89,6 +89,6 @@ class TransactionLog:
 def _is_taken_from(producer: ProducerEpoch, state: Transaction | None, is_aborting: bool) -> bool:
     if state is None:
         return True
-    if state.previous_producer == producer and state.status is not Status.EMPTY:
+    if state.previous_producer == producer and state.status is not TransactionStatus.EMPTY:
         return state.status not in COMMITS and not is_aborting
     return state.producer > producer

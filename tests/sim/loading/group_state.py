@@ -31,10 +31,10 @@ def _parts(group: AnyGroup) -> Parts:
         return {**common, "deliveries": group.deliveries}
     return {
         **common,
-        "static members": group.static,
+        "static members": group.static_members,
         "assignment epoch": group.assignment_epoch,
         "targets": group.targets,
-        "current assignments": group.current,
+        "current assignments": group.current_assignments,
         "owners": group._owners,
     }
 
@@ -60,14 +60,14 @@ def _classic_parts(group: ClassicGroup) -> Parts:
         "leader": group.leader,
         "state since": group.state_since_ms,
         "members": members,
-        "static members": group.static,
+        "static members": group.static_members,
     }
 
 
 def offset_parts(partition: GroupPartition, entry: GroupEntry) -> Parts:
     """Return a group's committed offsets, and those of open transactions in log order."""
     parts: Parts = {f"offset {place}": offset for place, offset in entry.offsets.items()}
-    pending = partition._pending.of(entry.group.group_id)
-    for key in {change.offset for change in pending}:
-        parts[f"pending {key[1:]}"] = [change for change in pending if change.offset == key]
+    pending = partition._pending.for_group(entry.group.group_id)
+    for key in {change.key for change in pending}:
+        parts[f"pending {key[1:]}"] = [change for change in pending if change.key == key]
     return parts

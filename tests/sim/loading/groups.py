@@ -54,7 +54,7 @@ class GroupsWorld(World):
 
     @property
     def _partition(self) -> GroupPartition:
-        return self.broker.groups.partitions.at(0)
+        return self.broker.groups.partitions.for_index(0)
 
     @property
     def _group(self) -> AnyGroup:
@@ -64,7 +64,7 @@ class GroupsWorld(World):
     async def load(self) -> None:
         self.broker.publish(self.metadata_version, self.topics)
         (partition,) = self.broker.groups.partitions
-        await partition.loading
+        await partition.load_task
         self._last_written = {
             entry.group: stored_parts(entry.group) for entry in partition.groups.values()
         }
@@ -81,7 +81,7 @@ class GroupsWorld(World):
 
     async def end_round(self) -> None:
         """A group that has only classic members may still have to be converted."""
-        await self.send(self._partition.on_advanced())
+        await self.send(self._partition.on_clock_advanced())
 
     def state(self) -> State:
         state: dict[tuple[str, str], object] = {}
@@ -132,7 +132,9 @@ class GroupsWorld(World):
     def _instance_id(self, member_id: str) -> str | None:
         if not member_id:
             return self.random.choice((None, None, "one", "two"))
-        return next((name for name, id_ in self._group.static.items() if id_ == member_id), None)
+        return next(
+            (name for name, id_ in self._group.static_members.items() if id_ == member_id), None
+        )
 
     def _some_of(self, names: Sequence[str]) -> list[str]:
         return self.random.sample(names, self.random.randint(1, len(names)))
@@ -200,7 +202,7 @@ class GroupsWorld(World):
         epoch = 0
         owned = []
         if member_id and isinstance(group, ConsumerGroup):
-            current = group.current[member_id]
+            current = group.current_assignments[member_id]
             epoch = self.random.choice((0, -1, -2, *[current.epoch] * 5))
             partitions = self.random.choice((current.assigned, current.assigned | current.revoking))
             owned = [
@@ -268,7 +270,7 @@ class GroupsWorld(World):
         if member_id and isinstance(group, ClassicGroup):
             epoch = group.generation
         elif member_id and isinstance(group, ConsumerGroup):
-            epoch = group.current[member_id].epoch
+            epoch = group.current_assignments[member_id].epoch
         number = next(self._numbers)
         fields: dict[str, Any] = {"committed_offset": number, "committed_metadata": f"at {number}"}
         has_retention_time = self.random.random() < 0.2  # Only versions without leader epochs do.

@@ -13,7 +13,7 @@ from broker.groups.group import GroupKey
 from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.replica.producer_state_manager import ProducerStateManager
 from broker.transactions import transaction_records
-from broker.transactions.state import NO_ID, Transaction
+from broker.transactions.state import NO_PRODUCER_ID, Transaction
 from broker.transactions.transaction_partition import Change, TransactionPartition
 from klamm.common.ids import Offset
 from tests.sim.planting import Mutant, Patch
@@ -28,29 +28,29 @@ def _keep_known_members(self: GroupPartition, key: GroupKey, value: Any) -> None
     entry = self.groups.get(key.group_id)
     is_classic = key.record_type == group_records.CLASSIC_GROUP and value is not None
     if is_classic and entry is not None and isinstance(entry.group, ClassicGroup):
-        self._deleted.discard(key.group_id)
+        self._deleted_group_ids.discard(key.group_id)
         entry.group.replay(key, value)
     else:
         _replay_group(self, key, value)
 
 
 def _only_write_tombstones(self: GroupPartition, entry: GroupEntry) -> None:
-    entry.end = self._log.append([*map(group_records.encode, entry.group.tombstones())])
+    entry.end_offset = self._writer.append([*map(group_records.encode, entry.group.tombstones())])
 
     def on_committed(_: object) -> None:
         if not entry.group.members and not self.topic_partitions(entry):
             self.groups.pop(entry.group.group_id, None)
 
-    self._log.on_committed(entry.end, on_committed)
+    self._writer.on_committed(entry.end_offset, on_committed)
 
 
 def _without_next_id(value: bytes) -> Transaction | None:
     transaction = _decode_transaction(value)
-    return transaction and replace(transaction, next_producer_id=NO_ID)
+    return transaction and replace(transaction, next_producer_id=NO_PRODUCER_ID)
 
 
 def _skip_loaded_tombstones(self: TransactionPartition, changes: Sequence[Change]) -> None:
-    _replay_transactions(self, [change for change in changes if self.loaded or change[1]])
+    _replay_transactions(self, [change for change in changes if self.is_loaded or change[1]])
 
 
 def _restore_without_aborts(self: ProducerStateManager, *arguments: Any) -> Offset:

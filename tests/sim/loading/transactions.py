@@ -45,13 +45,13 @@ class TransactionsWorld(World):
         self._coordinator = self._make_coordinator()
         self._coordinator.partitions.on_metadata_change(self.broker.image)
         (partition,) = self._coordinator.partitions
-        await partition.loading
+        await partition.load_task
 
     async def end_round(self) -> None:
         """Prepared transactions stay as they are, because their markers are held back."""
 
     def state(self) -> State:
-        entries = self._coordinator.partitions.at(0).transactions
+        entries = self._coordinator.partitions.for_index(0).transactions
         return {(name, "transaction"): entry.transaction for name, entry in entries.items()}
 
     def steps(self) -> Mapping[Step, int]:
@@ -67,7 +67,7 @@ class TransactionsWorld(World):
     def _some_producer(self) -> tuple[str, ProducerEpoch]:
         """Return a transactional id with its current producer, or sometimes the previous one."""
         name = self.random.choice(TRANSACTIONAL_IDS)
-        known = self._coordinator.partitions.at(0).entry(name).transaction
+        known = self._coordinator.partitions.for_index(0).entry(name).transaction
         if known is None:
             return name, ProducerEpoch(0, 0)
         if known.previous_producer is not None and self.random.random() < 0.2:
@@ -104,13 +104,13 @@ class TransactionsWorld(World):
 
     async def _use_up_epochs(self) -> None:
         """Skip the 32,000 transactions after which a producer needs a new id."""
-        partition = self._coordinator.partitions.at(0)
+        partition = self._coordinator.partitions.for_index(0)
 
         async def write() -> None:
             entry = await partition.wait_until_changeable(self.random.choice(TRANSACTIONAL_IDS))
             if entry.transaction is not None and entry.transaction.status in COMPLETE:
                 last = replace(entry.transaction, epoch=EPOCH_MAX - 1)
-                await partition.execute(entry, entry.change(last))
+                await partition.execute(entry, entry.transition_to(last))
 
         await self.send(write())
 

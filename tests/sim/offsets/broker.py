@@ -14,8 +14,8 @@ from broker.replica.context import PartitionFetchParams
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch, last_marker_offset
-from broker.transactions.marker_log import MarkerLog
-from broker.transactions.verification import Verified
+from broker.transactions.marker_log import MarkerAppender
+from broker.transactions.verification import VerificationResults
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId, TopicPartition
 from klamm.common.persistent_map import Map
 from klamm.config.broker import BrokerConfig
@@ -101,7 +101,9 @@ class Broker:
 
     @property
     def transactions(self) -> SimpleNamespace:
-        return SimpleNamespace(verification=self, markers=MarkerLog(self.replicas, self.groups))
+        return SimpleNamespace(
+            verification=self, markers=MarkerAppender(self.replicas, self.groups)
+        )
 
     @property
     def partition(self) -> Partition:
@@ -111,7 +113,7 @@ class Broker:
 
     async def verify(
         self, _: str, producer: ProducerEpoch, names: Iterable[TopicPartition], *, adds: bool
-    ) -> Verified:
+    ) -> VerificationResults:
         return dict.fromkeys(
             names, last_marker_offset(self.partition.producers.table, producer.producer_id)
         )

@@ -4,11 +4,11 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from broker.coordination.record_writer import Outcome
+from broker.coordination.record_writer import WriteCallback
 from broker.groups import group_records
 from broker.groups.coordinator import GroupCoordinator
 from broker.groups.group_partition import GroupPartition
-from broker.groups.group_records import CommittedOffset, OffsetKey, SeenTopic
+from broker.groups.group_records import CommittedOffset, OffsetKey, TopicIdentity
 from broker.groups.offset_topics import PartitionKey
 from broker.groups.pending_offsets import PendingOffsets, UncommittedChanges
 from broker.replica.manager import TopicsDelta
@@ -21,7 +21,7 @@ from tests.sim.planting import Mutant, Patch
 
 _commit = GroupPartition.commit
 _publish = GroupCoordinator.publish
-_take = UncommittedChanges.take
+_take = UncommittedChanges.pop_committed
 
 
 def _nothing(*_: Any, **__: Any) -> None:
@@ -29,7 +29,7 @@ def _nothing(*_: Any, **__: Any) -> None:
 
 
 def in_order_of_markers(self: PendingOffsets, producer_id: int) -> dict[OffsetKey, CommittedOffset]:
-    valid = dict(self._of_producer.get(producer_id, {}))
+    valid = dict(self._by_producer.get(producer_id, {}))
     self.abort(producer_id)
     return valid
 
@@ -38,7 +38,7 @@ def _void_at_once(
     self: GroupPartition,
     group_id: str,
     offsets: Mapping[PartitionKey, CommittedOffset],
-    outcome: Outcome,
+    outcome: WriteCallback,
 ) -> None:
     for place in offsets:
         self._pending.supersede(OffsetKey(group_id, *place))
@@ -57,11 +57,11 @@ def _delete_by_name(self: GroupCoordinator, delta: TopicsDelta, image: MetadataI
                     partition.delete(entry, places)
 
 
-def _never_deleted(_: object) -> SeenTopic:
-    return SeenTopic(TopicId(ZERO_UUID), Offset(OFFSET_MAX))
+def _never_deleted(_: object) -> TopicIdentity:
+    return TopicIdentity(TopicId(ZERO_UUID), Offset(OFFSET_MAX))
 
 
-def _is_unknown(self: SeenTopic, image: MetadataImage) -> bool:
+def _is_unknown(self: TopicIdentity, image: MetadataImage) -> bool:
     return self.topic_id not in image.topics.by_id
 
 
@@ -88,12 +88,12 @@ MUTANTS = (
     Mutant(
         "topic id is not loaded",
         "a topic that is created again while its groups have no coordinator inherits offsets",
-        _patch(group_records, "_seen_topic", _never_deleted),
+        _patch(group_records, "_decode_topic_identity", _never_deleted),
     ),
     Mutant(
         "unknown topic counts as deleted",
         "a coordinator whose metadata lag drops the offsets of a new topic",
-        _patch(SeenTopic, "is_deleted", _is_unknown),
+        _patch(TopicIdentity, "is_deleted", _is_unknown),
     ),
     Mutant(
         "former topic replaces an offset",
@@ -103,11 +103,13 @@ MUTANTS = (
     Mutant(
         "uncommitted offsets show",
         "offsets and markers take effect before they are replicated",
-        _patch(UncommittedChanges, "take", lambda self, _: _take(self, Offset(OFFSET_MAX))),
+        _patch(
+            UncommittedChanges, "pop_committed", lambda self, _: _take(self, Offset(OFFSET_MAX))
+        ),
     ),
     Mutant(
         "changing offsets expire",
         "the tombstone of an expired offset follows its next value in the log",
-        _patch(GroupPartition, "changing", lambda *_: []),
+        _patch(GroupPartition, "pending_offsets", lambda *_: []),
     ),
 )

@@ -10,7 +10,7 @@ from functools import wraps
 from itertools import count, product
 from typing import Any, Concatenate, ParamSpec
 
-from broker.coordination.record_writer import COMMIT_MS_MAX
+from broker.coordination.record_writer import COMMIT_WAIT_MS_MAX
 from broker.groups.coordinator import MINUTE_MS, OFFSETS_TOPIC
 from broker.groups.group_partition import GroupPartition
 from broker.replica.producer_state import TRANSACTION_V2, Marker
@@ -266,14 +266,14 @@ class World:
     @step
     async def time_out(self) -> None:
         """All requests that wait get an error. Their records may still be committed."""
-        await asyncio.sleep(COMMIT_MS_MAX / 1_000)
+        await asyncio.sleep(COMMIT_WAIT_MS_MAX / 1_000)
 
     @step
     async def expire(self, after_ms: int) -> None:
         self.clock.now_ms += after_ms
         oldest_ms = self.clock.wall_ms() - self.broker.config.offsets_retention_minutes * MINUTE_MS
         groups = self.broker.groups
-        partition = groups.partitions.at(0)
+        partition = groups.partitions.for_index(0)
         log = self.broker.partition.log
         # Each group's tombstones are committed by themselves, so each needs its own end offset.
         for group_id in GROUPS if self.broker.has_follower else ():
@@ -325,4 +325,4 @@ class World:
         broker.follow_to(broker.partition.log.end_offset)
         broker.publish(version, topics, deleted)
         self.model.on_metadata(version)
-        await asyncio.wait([partition.loading for partition in broker.groups.partitions])
+        await asyncio.wait([partition.load_task for partition in broker.groups.partitions])

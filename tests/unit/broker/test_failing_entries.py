@@ -17,7 +17,7 @@ from broker.groups.classic import ClassicGroup
 from broker.groups.coordinator import GroupCoordinator
 from broker.groups.group_partition import GroupPartition
 from broker.transactions import state, transaction_partition
-from broker.transactions.state import Status, Transaction
+from broker.transactions.state import Transaction, TransactionStatus
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
@@ -107,16 +107,16 @@ async def add_expired_offsets(one: OneBroker) -> None:
         await ask(one, ApiKey.OFFSET_COMMIT, message(ApiKey.OFFSET_COMMIT, fields), 4)
 
 
-def add_old_transactions(one: OneBroker, status: Status) -> None:
+def add_old_transactions(one: OneBroker, status: TransactionStatus) -> None:
     for producer_id, name in enumerate((ODD, "other"), ODD_PRODUCER_ID):
         transaction = Transaction(
             producer_id=producer_id, epoch=0, timeout_ms=1, last_update_ms=0, status=status
         )
-        one.transactions.coordinator.partitions.at(0).write(Entry(), [(name, transaction)])
+        one.transactions.coordinator.partitions.for_index(0).write(Entry(), [(name, transaction)])
 
 
-def status_of(one: OneBroker, name: str) -> Status | None:
-    known = one.transactions.coordinator.partitions.at(0).entry(name).transaction
+def status_of(one: OneBroker, name: str) -> TransactionStatus | None:
+    known = one.transactions.coordinator.partitions.for_index(0).entry(name).transaction
     return None if known is None else known.status
 
 
@@ -137,7 +137,7 @@ async def test_a_partition_loads_although_a_group_cannot_be_resumed(
 async def test_expiring_members_is_retried_and_logged_once(
     one: OneBroker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(group_partition, "AFTER_ERROR_MS", 1)
+    monkeypatch.setattr(group_partition, "ERROR_RETRY_MS", 1)
     await add_odd_member(one)
     count_before = count_coordinator_errors()
     with monkeypatch.context() as while_broken:
@@ -153,7 +153,7 @@ async def test_offsets_expire_although_those_of_another_group_cannot(
     await add_expired_offsets(one)
     plant(monkeypatch, GroupCoordinator, "_expire", is_odd_entry)
     await one.groups.expire_now()
-    assert [*one.groups.partitions.at(0).groups] == [ODD]
+    assert [*one.groups.partitions.for_index(0).groups] == [ODD]
     assert logged(caplog) == [("failed to remove offsets", ODD)]
 
 
@@ -164,7 +164,7 @@ async def test_offsets_expire_although_the_tombstones_of_another_group_are_rejec
     too_large = ApiError(ErrorCode.INVALID_COMMIT_OFFSET_SIZE, "planted")
     plant(monkeypatch, GroupCoordinator, "_expire", is_odd_entry, too_large)
     await one.groups.expire_now()
-    assert [*one.groups.partitions.at(0).groups] == [ODD]
+    assert [*one.groups.partitions.for_index(0).groups] == [ODD]
     assert "failed to remove offsets" in caplog.messages
     assert not logged(caplog)
 
@@ -172,9 +172,19 @@ async def test_offsets_expire_although_the_tombstones_of_another_group_are_rejec
 @pytest.mark.parametrize(
     ("function", "before", "after", "event"),
     [
-        ("is_timed_out", Status.ONGOING, Status.COMPLETE_ABORT, "abort a timed-out transaction"),
-        ("fence_producer", Status.ONGOING, Status.COMPLETE_ABORT, "abort a timed-out transaction"),
-        ("is_expired", Status.EMPTY, None, "expire a transactional id"),
+        (
+            "is_timed_out",
+            TransactionStatus.ONGOING,
+            TransactionStatus.COMPLETE_ABORT,
+            "abort a timed-out transaction",
+        ),
+        (
+            "fence_producer",
+            TransactionStatus.ONGOING,
+            TransactionStatus.COMPLETE_ABORT,
+            "abort a timed-out transaction",
+        ),
+        ("is_expired", TransactionStatus.EMPTY, None, "expire a transactional id"),
     ],
 )
 async def test_transactions_expire_although_one_cannot(
@@ -182,8 +192,8 @@ async def test_transactions_expire_although_one_cannot(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
     function: str,
-    before: Status,
-    after: Status | None,
+    before: TransactionStatus,
+    after: TransactionStatus | None,
     event: str,
 ) -> None:
     add_old_transactions(one, before)
@@ -200,13 +210,13 @@ async def test_loaded_transactions_are_completed_although_one_fails_for_a_while(
     one: OneBroker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(transaction_partition, "WRITE_RETRY_S", 0.001)
-    add_old_transactions(one, Status.PREPARE_COMMIT)
+    add_old_transactions(one, TransactionStatus.PREPARE_COMMIT)
     with monkeypatch.context() as while_broken:
         plant(while_broken, state, "complete_transaction", is_odd_transaction)
         await steps.next_coordinator(one)
-        await wait_until(lambda: status_of(one, "other") is Status.COMPLETE_COMMIT)
-        assert status_of(one, ODD) is Status.PREPARE_COMMIT
-    await wait_until(lambda: status_of(one, ODD) is Status.COMPLETE_COMMIT)
+        await wait_until(lambda: status_of(one, "other") is TransactionStatus.COMPLETE_COMMIT)
+        assert status_of(one, ODD) is TransactionStatus.PREPARE_COMMIT
+    await wait_until(lambda: status_of(one, ODD) is TransactionStatus.COMPLETE_COMMIT)
     assert logged(caplog) == [("failed to complete a transaction", ODD)]
 
 
@@ -214,8 +224,8 @@ async def error_of_next_load(one: OneBroker) -> BaseException | None:
     one.groups.partitions.close()
     one.groups.partitions.on_metadata_change(one.replicas.image)
     (partition,) = one.groups.partitions
-    await asyncio.wait([partition.loading])
-    return partition.loading.exception()
+    await asyncio.wait([partition.load_task])
+    return partition.load_task.exception()
 
 
 @pytest.mark.parametrize("error", [AssertionError(), MemoryError()])
@@ -243,4 +253,4 @@ async def test_an_error_in_replaying_what_was_just_written_is_not_isolated(
     plant(monkeypatch, ClassicGroup, "replay", is_odd_group)
     monkeypatch.setattr(one.clock, "monotonic_ms", lambda: 2**60)  # The session has expired.
     with pytest.raises(RuntimeError, match="planted"):
-        await one.groups.partitions.at(0).on_advanced()
+        await one.groups.partitions.for_index(0).on_clock_advanced()

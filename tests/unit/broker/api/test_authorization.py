@@ -11,7 +11,7 @@ from uuid import UUID
 import pytest
 
 from broker.api import error_responses
-from broker.api.authorization import authorized
+from broker.api.authorization import with_authorization
 from broker.api.context import RequestContext
 from broker.api.served import APIS
 from klamm.common.errors import ApiError, ErrorCode
@@ -225,7 +225,7 @@ def authorizer(rights: Iterable[str]) -> Authorizer:
 
 def restricted(key: ApiKey, handle: Any, rights: Authorizer) -> Any:
     """A handler that needs the rights for this API."""
-    return authorized(replace(APIS[key], handle=handle), rights).handle
+    return with_authorization(replace(APIS[key], handle=handle), rights).handle
 
 
 def context(key: ApiKey) -> RequestContext:

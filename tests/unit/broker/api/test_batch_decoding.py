@@ -42,7 +42,7 @@ async def test_a_trip_ends_after_its_time(monkeypatch: pytest.MonkeyPatch) -> No
 async def test_no_batch_is_decoded_once_the_others_have_grown_by_exactly_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(batch_decoding, "GROWN_BYTES_MAX", 10)
+    monkeypatch.setattr(batch_decoding, "GROWTH_BYTES_MAX", 10)
     task = batch_decoding.DecodeTask(1, 0, lambda: memoryview(bytes(10)))
     async with asyncio.timeout(DEADLINE_S):
         decoded = await batch_decoding.decode_in_thread({("a", 0): task, ("a", 1): task})

@@ -183,7 +183,7 @@ async def test_the_decoded_batches_of_a_request_do_not_add_up(
     size_bytes: int,
     codes: set[ErrorCode],
 ) -> None:
-    monkeypatch.setattr(batch_decoding, "GROWN_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr(batch_decoding, "GROWTH_BYTES_MAX", 2_000_000)
     async with OneBroker(tmp_path).serving() as broker:
         write_topic(
             broker, TOPIC, *(partition_image(at, replicas=(ME,)) for at in range(PARTITIONS))
@@ -215,17 +215,17 @@ EXPENSIVE = "(?:" + "[!-z]?" * 5 + "){1000}"
 @pytest.mark.parametrize("pattern", WRITTEN_BY_PEOPLE, ids=lambda pattern: pattern[:20])
 def test_patterns_that_people_write_are_accepted(pattern: str) -> None:
     names = ["orders-1", "prod.shop.orders", "shop.orders-199"]
-    assert any(map(topic_patterns.checked(pattern).fullmatch, names))
+    assert any(map(topic_patterns.compile_and_check(pattern).fullmatch, names))
 
 
 def test_a_pattern_that_compiles_to_too_much_is_refused() -> None:
     with pytest.raises(ApiError, match="at most 25000 instructions"):
-        topic_patterns.checked("(?:" + "[!-z]?" * 15 + "){1000}")
+        topic_patterns.compile_and_check("(?:" + "[!-z]?" * 15 + "){1000}")
 
 
 def test_the_groups_of_a_pattern_are_not_captured() -> None:
     """With five hundred, that took two seconds and 300 MB for each name."""
-    assert topic_patterns.checked("([!-z]*)" * 500).groups == 0
+    assert topic_patterns.compile_and_check("([!-z]*)" * 500).groups == 0
 
 
 async def test_an_expensive_pattern_is_matched_in_pieces_and_gets_its_assignment(
@@ -258,7 +258,7 @@ async def test_an_expensive_pattern_is_matched_in_pieces_and_gets_its_assignment
                 response = await client.ask(key, 1, message(key, member))
         assert len(response.assignment.topic_partitions) == len(broker.metadata.image.topics.by_id)
         assert len(pieces) > 3
-        assert max(steps for steps, _ in pieces) < 2 * topic_patterns.STEPS_AT_ONCE
+        assert max(steps for steps, _ in pieces) < 2 * topic_patterns.STEPS_PER_SLICE
 
         pieces.clear()
         key = ApiKey.LIST_TRANSACTIONS

@@ -10,5 +10,5 @@ from klamm.config.broker import BrokerConfig
 def test_segments_are_small_with_the_defaults_of_a_node(name: str) -> None:
     """The active segment is never compacted, and a new coordinator reads all of it: with Kafka's
     100 MiB that took six seconds."""
-    topic = auto_create._topic(BrokerConfig.for_tests(), name)
+    topic = auto_create._new_topic(BrokerConfig.for_tests(), name)
     assert int(topic.configs["segment.bytes"]) <= 4 * 1024 * 1024

@@ -12,8 +12,8 @@ from broker.groups.assignors import (
     NO_PARTITIONS,
     Partitions,
     Subscriber,
-    ranges,
-    uniform,
+    assign_range,
+    assign_uniform,
 )
 
 A, B, C = (UUID(int=number) for number in (1, 2, 3))
@@ -56,23 +56,23 @@ def test_each_partition_is_assigned_to_one_subscriber(assignor: str) -> None:
 
 def test_the_uniform_assignor_moves_few_partitions() -> None:
     topics = {A: 10, B: 2}
-    first = uniform(members(one="AB", two="AB", three="AB"), topics)
+    first = assign_uniform(members(one="AB", two="AB", three="AB"), topics)
     assert sizes(first) == {"one": 4, "two": 4, "three": 4}
-    second = uniform(members(first, one="AB", two="AB", three="AB", four="AB"), topics)
+    second = assign_uniform(members(first, one="AB", two="AB", three="AB", four="AB"), topics)
     assert sizes(second) == {"one": 3, "two": 3, "three": 3, "four": 3}
     for name, partitions in first.items():
         assert second[name] <= partitions
-    third = uniform(members(second, one="AB", two="AB"), topics)
+    third = assign_uniform(members(second, one="AB", two="AB"), topics)
     for name in third:
         assert second[name] <= third[name]
 
 
 def test_a_member_with_few_topics_gets_its_share_of_them() -> None:
-    given = uniform(members(one="A", two="AB"), {A: 4, B: 4})
+    given = assign_uniform(members(one="A", two="AB"), {A: 4, B: 4})
     assert sizes(given) == {"one": 4, "two": 4}
 
 
 def test_the_range_assignor_gives_the_same_partitions_of_each_topic() -> None:
-    given = ranges(members(x="AB", y="AB"), {A: 3, B: 3})
+    given = assign_range(members(x="AB", y="AB"), {A: 3, B: 3})
     assert given["x"] == {(A, 0), (A, 1), (B, 0), (B, 1)}
     assert given["y"] == {(A, 2), (B, 2)}

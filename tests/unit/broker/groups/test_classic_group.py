@@ -11,7 +11,7 @@ import pytest
 from broker.coordination.result import CoordinatorResult, DelayedResponses
 from broker.groups import classic
 from broker.groups.classic import ClassicGroup
-from broker.groups.group import NEVER_MS, Client, GroupLimits, GroupState, Now
+from broker.groups.group import NEVER_MS, Client, GroupContext, GroupLimits, GroupState
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.messages.join_group import (
     JoinGroupRequest,
@@ -51,8 +51,8 @@ class RequestedGroup:
         self._ids = 0
 
     @property
-    def now(self) -> Now:
-        return Now(self.now_ms, limits=self.limits)
+    def now(self) -> GroupContext:
+        return GroupContext(self.now_ms, limits=self.limits)
 
     def join(self, name: str, member_id: str = "", version: int = 3, **more: Any) -> None:
         self._ids += 1
@@ -66,7 +66,7 @@ class RequestedGroup:
                 version=version,
             )
         except ApiError as error:
-            self.told[name] = classic.refused_join(error.code, member_id)
+            self.told[name] = classic.join_error_response(error.code, member_id)
         else:
             self.carry_out(decision)
             if decision.response is not None:
@@ -269,8 +269,8 @@ class ClassicHistory:
         """The owner of each partition in each generation."""
 
     @property
-    def now(self) -> Now:
-        return Now(self.now_ms, limits=GroupLimits(initial_delay_ms=100))
+    def now(self) -> GroupContext:
+        return GroupContext(self.now_ms, limits=GroupLimits(initial_delay_ms=100))
 
     def carry_out(self, decision: CoordinatorResult[Any]) -> None:
         """Write the records of a decision, and replay them."""
@@ -446,7 +446,7 @@ def _told_too_early(patch: pytest.MonkeyPatch) -> None:
     """A planted bug: members get their last assignment before there is a new one."""
     on_written = ClassicGroup.on_written
 
-    def early(self: ClassicGroup, code: ErrorCode, now: Now) -> DelayedResponses:
+    def early(self: ClassicGroup, code: ErrorCode, now: GroupContext) -> DelayedResponses:
         state = self.state
         self.state = GroupState.STABLE
         answers = on_written(self, code, now)

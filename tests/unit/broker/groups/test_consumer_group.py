@@ -14,9 +14,9 @@ import pytest
 
 from broker.coordination.result import CoordinatorResult
 from broker.groups import group_records, topic_patterns
-from broker.groups.consumer import STATIC_LEAVE_EPOCH, ConsumerGroup, by_name
+from broker.groups.consumer import STATIC_LEAVE_EPOCH, ConsumerGroup, to_id_partitions
 from broker.groups.consumer_records import CURRENT
-from broker.groups.group import Client, GroupKey, GroupLimits, Now
+from broker.groups.group import Client, GroupContext, GroupKey, GroupLimits
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol import consumer_protocol
 from klamm.protocol.messages.consumer_group_heartbeat import (
@@ -75,8 +75,8 @@ class ConsumerHistory:
     # ── What the coordinator does with the group ──
 
     @property
-    def now(self) -> Now:
-        return Now(ms=self.now_ms, topics=self.topics, limits=LIMITS)
+    def now(self) -> GroupContext:
+        return GroupContext(now_ms=self.now_ms, topics=self.topics, limits=LIMITS)
 
     def write(self, decision: CoordinatorResult[Any]) -> bool:
         """Write the records of a decision, and replay them. Clients get their response after
@@ -186,7 +186,9 @@ class ConsumerHistory:
             return
         consumer.epoch = joined.generation_id
         consumer.heard_ms = self.now_ms
-        consumer.owned = by_name(consumer_protocol.assignment(synced.assignment), self.topics)
+        consumer.owned = to_id_partitions(
+            consumer_protocol.assignment(synced.assignment), self.topics
+        )
 
     # ── Random events ──
 
@@ -289,7 +291,14 @@ def run(seed: int) -> None:
     assert len(world.group.members) == len(world.alive)
     before = world.group
     world.move()
-    for name in ("epoch", "assignment_epoch", "members", "targets", "current", "static"):
+    for name in (
+        "epoch",
+        "assignment_epoch",
+        "members",
+        "targets",
+        "current_assignments",
+        "static_members",
+    ):
         assert getattr(world.group, name) == getattr(before, name), name
 
 
@@ -309,7 +318,7 @@ def test_no_partition_is_read_by_two_consumers_in_random_histories(first: int) -
 def restart_static(world: ConsumerHistory, instance_id: str, member_id: str, assignor: str) -> None:
     """A static member joins, after its former process has left."""
     group = world.group
-    if (former := group.static.get(instance_id)) is not None:
+    if (former := group.static_members.get(instance_id)) is not None:
         leave = ConsumerGroupHeartbeatRequest(
             member_id=former, member_epoch=STATIC_LEAVE_EPOCH, instance_id=instance_id
         )
@@ -327,7 +336,9 @@ def restart_static(world: ConsumerHistory, instance_id: str, member_id: str, ass
 
 def numbers_of(world: ConsumerHistory, instance_id: str) -> list[int]:
     """The numbers of the partitions in a static member's target assignment, of all topics."""
-    return sorted(number for _, number in world.group.targets[world.group.static[instance_id]])
+    return sorted(
+        number for _, number in world.group.targets[world.group.static_members[instance_id]]
+    )
 
 
 def test_an_assignor_takes_effect_when_most_members_ask_for_it() -> None:
@@ -375,7 +386,7 @@ def _owners_are_forgotten(patch: pytest.MonkeyPatch) -> None:
     """A planted bug: the next coordinator does not know the owners of partitions."""
     resume = ConsumerGroup.resume
 
-    def forgetful(self: ConsumerGroup, now: Now) -> None:
+    def forgetful(self: ConsumerGroup, now: GroupContext) -> None:
         resume(self, now)
         self._owners.clear()
 
@@ -419,7 +430,7 @@ def test_a_group_has_a_limited_number_of_expressions(monkeypatch: pytest.MonkeyP
             subscribed_topic_regex=pattern,
             topic_partitions=[],
         )
-        for record in group.consumer_heartbeat(request, Client("c", "h"), Now(0)).records:
+        for record in group.consumer_heartbeat(request, Client("c", "h"), GroupContext(0)).records:
             group.replay(*record)
 
     for number, pattern in enumerate(["a.*", "b.*", "a.*"]):

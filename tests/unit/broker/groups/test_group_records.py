@@ -3,7 +3,7 @@
 import tracemalloc
 from uuid import UUID
 
-from broker.groups.group_records import CommittedOffset, OffsetKey, SeenTopic, encode
+from broker.groups.group_records import CommittedOffset, OffsetKey, TopicIdentity, encode
 from klamm.common.ids import Offset, TopicId
 
 
@@ -13,7 +13,7 @@ def test_commits_retain_little_memory_while_the_metadata_keeps_changing() -> Non
     tracemalloc.start()
     try:
         for metadata_offset in range(10_000):
-            topic = SeenTopic(topic_id, Offset(metadata_offset))
+            topic = TopicIdentity(topic_id, Offset(metadata_offset))
             encode((key, CommittedOffset(5, leader_epoch=0, metadata="", commit_ms=0, topic=topic)))
         retained_bytes, _ = tracemalloc.get_traced_memory()
     finally:

@@ -9,7 +9,7 @@ import pytest
 from broker.coordination import coordinated_partition
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
-from broker.groups.group_records import CommittedOffset, SeenTopic
+from broker.groups.group_records import CommittedOffset, TopicIdentity
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.metadata.records import RemoveTopicRecord
@@ -89,7 +89,7 @@ async def test_a_load_whose_read_does_not_advance_begins_again_after_a_pause(
     """It neither takes the unread records for absent, nor keeps the event loop to itself."""
     monkeypatch.setattr(coordinated_partition, "LOAD_RETRY_S", 0.001)
     assert await commit(one) is ErrorCode.NONE
-    partition = one.groups.partitions.of("g").partition
+    partition = one.groups.partitions.for_key("g").partition
     read = partition.prefetcher.read
     events: list[str] = []
 
@@ -180,7 +180,7 @@ async def test_invalid_commits_are_refused(
 
 
 async def test_concurrent_commits_are_written_together(one: OneBroker) -> None:
-    partition = one.groups.partitions.of("g").partition
+    partition = one.groups.partitions.for_key("g").partition
     before = partition.counters.appends
     told = await asyncio.gather(*(commit(one, committed_offset=number) for number in range(5)))
     assert (set(told), partition.counters.appends - before) == ({ErrorCode.NONE}, 1)
@@ -190,7 +190,7 @@ async def test_concurrent_commits_are_written_together(one: OneBroker) -> None:
 
 
 async def test_a_failed_write_fails_only_its_own_commit(one: OneBroker) -> None:
-    partition = one.groups.partitions.of("g").partition
+    partition = one.groups.partitions.for_key("g").partition
     partition.reconfigure(replace(partition.config, max_message_bytes=200))
     metadata = ["first", "m" * 200, "last"]
     told = await asyncio.gather(*(commit(one, committed_metadata=name) for name in metadata))
@@ -348,14 +348,14 @@ async def test_offsets_expire(one: OneBroker) -> None:
 
 def offset_of_t(one: OneBroker, offset: int) -> CommittedOffset:
     image = one.replicas.image
-    topic = SeenTopic(image.topics.by_name["t"], image.provenance.offset)
+    topic = TopicIdentity(image.topics.by_name["t"], image.provenance.offset)
     return CommittedOffset(offset, -1, "", one.clock.wall_ms(), topic)
 
 
 async def test_an_offset_does_not_expire_while_a_later_one_is_written(one: OneBroker) -> None:
     """The tombstone would follow the new offset in the log."""
     await commit(one, 4, retention_time_ms=0)
-    partition = one.groups.partitions.of("g")
+    partition = one.groups.partitions.for_key("g")
     outcomes: list[ErrorCode] = []
     partition.commit("g", {("t", 1): offset_of_t(one, 6)}, outcomes.append)
     one.groups._expire(partition, partition.groups["g"])
@@ -366,7 +366,7 @@ async def test_an_offset_does_not_expire_while_a_later_one_is_written(one: OneBr
 
 async def test_a_group_is_deleted_although_its_tombstones_exceed_a_batch(one: OneBroker) -> None:
     group_id = "g" * 30_000
-    partition = one.groups.partitions.of(group_id)
+    partition = one.groups.partitions.for_key(group_id)
     offset = offset_of_t(one, 6)
     partition.entry(group_id).offsets.update({("t", number): offset for number in range(100)})
     response = await ask(one, ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=[group_id]))
@@ -382,4 +382,4 @@ async def test_offsets_of_a_topic_that_is_deleted_during_loading_are_deleted(
     one.groups.partitions.on_metadata_change(one.replicas.image)
     partition = next(filter(lambda led: led.partition.log.end_offset, one.groups.partitions))
     one.metadata.write(RemoveTopicRecord(topic_id=one.replicas.image.topics.by_name["t"]))
-    await wait_until(lambda: partition.loaded and not partition.groups)
+    await wait_until(lambda: partition.is_loaded and not partition.groups)

@@ -115,7 +115,7 @@ async def test_a_consumer_group_limits_the_topics_that_it_names(tmp_path: Path) 
 async def test_offsets_expire_after_the_last_member_has_left_during_matching(
     one: OneBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("broker.groups.topic_patterns.STEPS_AT_ONCE", 1)
+    monkeypatch.setattr("broker.groups.topic_patterns.STEPS_PER_SLICE", 1)
     monkeypatch.setattr("broker.api.groups.MATCHING_MS_MAX", 0)
     key = ApiKey.CONSUMER_GROUP_HEARTBEAT
     assert await commit(one, 4, retention_time_ms=0) is ErrorCode.NONE
@@ -136,9 +136,9 @@ async def test_share_offsets_are_deleted_even_if_their_tombstones_need_several_b
     partitions = (partition_image(number, leader=TWO, replicas=(TWO,)) for number in range(40))
     write_topic(one, "wide", *partitions)
     coordinators = one.groups.partitions
-    await wait_until(lambda: all(partition.loaded for partition in coordinators))
+    await wait_until(lambda: all(partition.is_loaded for partition in coordinators))
     for number in range(40):
         rows = [{"partition_index": number, "start_offset": 0}]
         assert await change(ApiKey.ALTER_SHARE_GROUP_OFFSETS, partitions=rows) is ErrorCode.NONE
     assert await change(ApiKey.DELETE_SHARE_GROUP_OFFSETS) is ErrorCode.NONE
-    assert not coordinators.of(LONG_ID).find(LONG_ID, ShareGroup).deliveries
+    assert not coordinators.for_key(LONG_ID).find(LONG_ID, ShareGroup).deliveries

@@ -8,8 +8,8 @@ import pytest
 
 from broker.coordination.result import CoordinatorResult
 from broker.groups import group_records
-from broker.groups.assignors import shared
-from broker.groups.group import Client, GroupLimits, GroupState, Now
+from broker.groups.assignors import assign_shared
+from broker.groups.group import Client, GroupContext, GroupLimits, GroupState
 from broker.groups.share import ShareGroup, validate
 from broker.groups.share_records import NO_START_OFFSET, DeliveriesValue
 from klamm.common.errors import ApiError, ErrorCode
@@ -33,8 +33,8 @@ class Coordinator:
         self.now_ms = 0
 
     @property
-    def now(self) -> Now:
-        return Now(self.now_ms, topics=self.topics, limits=GroupLimits(share_size_max=3))
+    def now(self) -> GroupContext:
+        return GroupContext(self.now_ms, topics=self.topics, limits=GroupLimits(share_size_max=3))
 
     def carry_out(self, decision: CoordinatorResult[Any]) -> Any:
         for record in decision.records:
@@ -177,7 +177,7 @@ def test_what_leaders_know_is_void_when_offsets_are_altered() -> None:
 
 @pytest.mark.parametrize(("members", "count"), [(1, 3), (2, 3), (3, 2), (5, 2), (4, 4), (7, 1)])
 def test_members_share_partitions_evenly(members: int, count: int) -> None:
-    given = shared({f"m{number}": frozenset({A}) for number in range(members)}, {A: count})
+    given = assign_shared({f"m{number}": frozenset({A}) for number in range(members)}, {A: count})
     sizes = sorted(map(len, given.values()))
     assert sizes[-1] - sizes[0] <= 1
     assert sizes[0] >= 1

@@ -28,12 +28,12 @@ def test_members_with_the_same_subscription_get_their_assignment_at_once() -> No
 async def test_an_outdated_assignment_is_computed_again() -> None:
     assignments = TargetAssignments()
     assert assignments.get(COSTLY) is None
-    await assignments.compute_wanted()
+    await assignments.compute_pending()
 
     grown = replace(COSTLY, partition_counts=dict.fromkeys(TOPIC_IDS.values(), 2))
     assert assignments.get(grown) is None
-    assert assignments.is_wanted
-    await assignments.compute_wanted()
+    assert assignments.needs_computation
+    await assignments.compute_pending()
     targets = assignments.get(grown)
     assert targets is not None
     assert sum(map(len, targets.values())) == 2 * len(NAMES)

@@ -161,7 +161,7 @@ def _look_up_timestamp(data: memoryview) -> None:
 def _read_for_dead_letter(data: memoryview) -> None:
     originals = OriginalRecords([0], LIMIT_BYTES)
     list(originals._decode(bytes(data)))
-    assert originals.found
+    assert originals.by_offset
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from broker.shares.dead_letters import WRITERS_MAX, DeadLetters
-from broker.shares.deliveries import Run
+from broker.shares.deliveries import OffsetRun
 from broker.shares.reading import OriginalRecords
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.compression import Compression
@@ -30,14 +30,14 @@ def test_dead_letters_outlast_a_restart(outage_s: int, is_written: bool) -> None
     back_s = loop.time() + outage_s
 
     class Letters(DeadLetters):
-        async def _write_some(self, group_id: str, partition: Any, runs: Any, first: int) -> int:
+        async def _write_batch(self, group_id: str, partition: Any, runs: Any, first: int) -> int:
             if loop.time() < back_s:
                 raise ConnectionRefusedError
             written.append(first)
             return first + 1
 
     letters = Letters(Mock(), Mock(), Mock(), Mock(), Mock())
-    loop.run_world(letters.write("g", Mock(), [Run(0, 0)]))
+    loop.run_world(letters.write("g", Mock(), [OffsetRun(0, 0)]))
     assert bool(written) == is_written
 
 
@@ -61,11 +61,11 @@ async def test_the_log_is_read_on_the_event_loop() -> None:
     peers = Mock(send=AsyncMock(return_value=response))
 
     class Letters(DeadLetters):
-        async def _topic(self, name: str) -> str:
+        async def _ensure_topic(self, name: str) -> str:
             return "dead"
 
     await Letters(Mock(), replicas, Mock(wall_ms=lambda: 1), peers, Mock()).write(
-        "g", partition, [Run(0, 0)]
+        "g", partition, [OffsetRun(0, 0)]
     )
     assert threads == [threading.current_thread()]
     request = peers.send.call_args.args[-1]
@@ -77,7 +77,7 @@ async def test_few_partitions_have_dead_letters_in_memory_at_a_time() -> None:
     sent = []
 
     class Letters(DeadLetters):
-        async def _topic(self, name: str) -> str:
+        async def _ensure_topic(self, name: str) -> str:
             return "dead"
 
         async def _produce(self, name: str, source: Any, letters: Any) -> None:
@@ -87,7 +87,7 @@ async def test_few_partitions_have_dead_letters_in_memory_at_a_time() -> None:
     replicas = Mock()
     replicas.topic_config.return_value.max_message_bytes = 10_000
     letters = Letters(Mock(), replicas, Mock(), Mock(), lambda _: Mock(copies_dead_letters=False))
-    writes = asyncio.gather(*(letters.write("g", Mock(), [Run(0, 0)]) for _ in range(20)))
+    writes = asyncio.gather(*(letters.write("g", Mock(), [OffsetRun(0, 0)]) for _ in range(20)))
     await wait_until(lambda: sent)
     assert len(sent) == WRITERS_MAX
     may_respond.set()
@@ -111,5 +111,5 @@ async def test_originals_are_kept_up_to_a_limit_unless_they_were_deleted(
     partition.delete_before(Offset(log_start))
     originals = OriginalRecords([1, 3, 9], bytes_max)
     await originals.read(partition)
-    assert originals.found == {offset: NewRecord(b"%100d" % offset) for offset in found}
-    assert originals.end == end
+    assert originals.by_offset == {offset: NewRecord(b"%100d" % offset) for offset in found}
+    assert originals.end_offset == end

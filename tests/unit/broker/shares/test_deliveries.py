@@ -7,15 +7,15 @@ from random import Random
 import pytest
 
 from broker.shares.deliveries import (
-    FINISHED,
+    FINISHED_STATES,
     Acknowledgement,
     AcknowledgeType,
-    Acquired,
+    AcquiredRange,
     AcquireLimits,
     Deliveries,
     DeliveryLimits,
+    OffsetRun,
     RecordState,
-    Run,
 )
 from klamm.common.errors import ApiError, ErrorCode
 
@@ -38,7 +38,7 @@ def take(
     limits: DeliveryLimits = LIMITS,
     now_ms: int = 0,
     is_strict: bool = False,
-) -> list[Acquired]:
+) -> list[AcquiredRange]:
     """Acquire what there is up to `last`, from batches of 10."""
     first = deliveries.next_offset(limits.locks_max)
     assert first is not None
@@ -61,8 +61,8 @@ def answer(
 
 def test_members_get_different_records() -> None:
     deliveries = Deliveries(0)
-    assert take(deliveries, 9) == [Acquired(0, 9, 1)]
-    assert take(deliveries, 19, "b") == [Acquired(10, 19, 1)]
+    assert take(deliveries, 9) == [AcquiredRange(0, 9, 1)]
+    assert take(deliveries, 19, "b") == [AcquiredRange(10, 19, 1)]
 
 
 def test_the_start_follows_the_first_unfinished_record() -> None:
@@ -80,10 +80,10 @@ def test_released_and_expired_records_come_again() -> None:
     deliveries = Deliveries(0)
     take(deliveries, 9)
     answer(deliveries, 0, 1, RELEASE)
-    assert take(deliveries, 9, "b") == [Acquired(0, 1, 2)]
+    assert take(deliveries, 9, "b") == [AcquiredRange(0, 1, 2)]
     assert deliveries.next_deadline_ms == 30_000
     assert deliveries.expire(30_000, DeliveryLimits())
-    assert take(deliveries, 9, "b") == [Acquired(0, 1, 3), Acquired(2, 9, 2)]
+    assert take(deliveries, 9, "b") == [AcquiredRange(0, 1, 3), AcquiredRange(2, 9, 2)]
 
 
 def test_a_renewed_lock_lasts_longer() -> None:
@@ -98,7 +98,7 @@ def test_a_member_that_is_gone_holds_nothing() -> None:
     deliveries = Deliveries(0)
     take(deliveries, 9)
     assert deliveries.release("a", DeliveryLimits())
-    assert take(deliveries, 9, "b") == [Acquired(0, 9, 2)]
+    assert take(deliveries, 9, "b") == [AcquiredRange(0, 9, 2)]
 
 
 @pytest.mark.parametrize("has_dead_letters", [False, True])
@@ -109,17 +109,17 @@ def test_a_record_is_given_up_after_the_last_delivery(has_dead_letters: bool) ->
         take(deliveries, 9, limits=limits)
         answer(deliveries, 0, 9, RELEASE, limits=limits)
     if has_dead_letters:
-        (dead,) = deliveries.dead_letters(deliveries.stored())
-        assert (dead.first, dead.last, dead.deliveries) == (0, 9, 2)
+        (dead,) = deliveries.dead_letters(deliveries.runs_to_store())
+        assert (dead.first, dead.last, dead.delivery_count) == (0, 9, 2)
         deliveries.archive([dead])
     assert deliveries.start == 10
 
 
 def test_suspicious_records_are_delivered_in_smaller_parts_and_then_alone() -> None:
-    deliveries = Deliveries(0, [Run(0, 9, RecordState.AVAILABLE, 3)])
-    assert take(deliveries, 9) == [Acquired(0, 4, 4)]
-    deliveries = Deliveries(0, [Run(0, 9, RecordState.AVAILABLE, 4)])
-    assert take(deliveries, 9) == [Acquired(0, 0, 5)]
+    deliveries = Deliveries(0, [OffsetRun(0, 9, RecordState.AVAILABLE, 3)])
+    assert take(deliveries, 9) == [AcquiredRange(0, 4, 4)]
+    deliveries = Deliveries(0, [OffsetRun(0, 9, RecordState.AVAILABLE, 4)])
+    assert take(deliveries, 9) == [AcquiredRange(0, 0, 5)]
 
 
 def fetches_until_done(jobs: range, fails: Callable[[int, int], bool]) -> dict[int, list[int]]:
@@ -131,7 +131,7 @@ def fetches_until_done(jobs: range, fails: Callable[[int, int], bool]) -> dict[i
     while parts := deliveries.acquire(
         "a", (0, jobs[-1]), batches, AcquireLimits(500, 500), LIMITS, 0
     ):
-        (count,) = {part.deliveries for part in parts}
+        (count,) = {part.delivery_count for part in parts}
         offsets = [offset for part in parts for offset in range(part.first, part.last + 1)]
         sizes.setdefault(count, []).append(len(offsets))
         for offset in offsets:
@@ -152,10 +152,10 @@ def test_scattered_jobs_that_fail_come_together() -> None:
 
 def test_a_last_delivery_does_not_join_other_suspicious_records() -> None:
     deliveries = Deliveries(
-        0, [Run(0, 1, RecordState.AVAILABLE, 3), Run(2, 9, RecordState.AVAILABLE, 4)]
+        0, [OffsetRun(0, 1, RecordState.AVAILABLE, 3), OffsetRun(2, 9, RecordState.AVAILABLE, 4)]
     )
-    assert take(deliveries, 19) == [Acquired(0, 1, 4)]
-    assert take(deliveries, 19) == [Acquired(2, 2, 5)]
+    assert take(deliveries, 19) == [AcquiredRange(0, 1, 4)]
+    assert take(deliveries, 19) == [AcquiredRange(2, 2, 5)]
 
 
 def test_the_parts_are_halved_with_each_further_delivery() -> None:
@@ -168,14 +168,14 @@ def test_the_parts_are_halved_with_each_further_delivery() -> None:
 
 
 def test_whole_batches_unless_the_member_wants_an_exact_number() -> None:
-    assert take(Deliveries(0), 29, records_max=12) == [Acquired(0, 19, 1)]
-    assert take(Deliveries(0), 29, records_max=12, is_strict=True) == [Acquired(0, 11, 1)]
+    assert take(Deliveries(0), 29, records_max=12) == [AcquiredRange(0, 19, 1)]
+    assert take(Deliveries(0), 29, records_max=12, is_strict=True) == [AcquiredRange(0, 11, 1)]
 
 
 def test_no_more_than_the_limit_of_locks() -> None:
     deliveries = Deliveries(0)
     limits = DeliveryLimits(locks_max=20)
-    assert take(deliveries, 49, limits=limits) == [Acquired(0, 19, 1)]
+    assert take(deliveries, 49, limits=limits) == [AcquiredRange(0, 19, 1)]
     assert deliveries.next_offset(20) is None
 
 
@@ -195,8 +195,12 @@ def test_the_next_leader_delivers_locked_records_again() -> None:
     take(deliveries, 9)
     answer(deliveries, 4, 5, ACCEPT)
     answer(deliveries, 8, 9, RELEASE)
-    following = Deliveries(deliveries.start, deliveries.stored())
-    assert take(following, 9, "b") == [Acquired(0, 3, 1), Acquired(6, 7, 1), Acquired(8, 9, 2)]
+    following = Deliveries(deliveries.start, deliveries.runs_to_store())
+    assert take(following, 9, "b") == [
+        AcquiredRange(0, 3, 1),
+        AcquiredRange(6, 7, 1),
+        AcquiredRange(8, 9, 2),
+    ]
 
 
 @pytest.mark.parametrize("has_dead_letters", [False, True])
@@ -209,23 +213,23 @@ def test_all_that_is_finished_behind_a_long_job_is_one_run(has_dead_letters: boo
     take(deliveries, 9, limits=limits)
     answer(deliveries, 7, 9, ACCEPT, RELEASE, ACCEPT, limits=limits)
     if has_dead_letters:
-        stored = deliveries.stored()
+        stored = deliveries.runs_to_store()
         deliveries = Deliveries(deliveries.start, stored)  # The next leader.
         pending = deliveries.dead_letters(stored)
-        assert [(run.first, run.deliveries) for run in pending] == [(2, 1), (5, 1), (8, 2)]
+        assert [(run.first, run.delivery_count) for run in pending] == [(2, 1), (5, 1), (8, 2)]
         deliveries.archive(pending)
-    assert deliveries.stored() == [Run(1, 9, RecordState.ARCHIVED)]
+    assert deliveries.runs_to_store() == [OffsetRun(1, 9, RecordState.ARCHIVED)]
 
 
 def test_a_late_acceptance_is_refused_until_the_start_has_passed_the_dead_letter() -> None:
     """As in Kafka."""
     limits = DeliveryLimits(has_dead_letters=True)
-    deliveries = Deliveries(0, [Run(0, 0, RecordState.AVAILABLE, 4)])
+    deliveries = Deliveries(0, [OffsetRun(0, 0, RecordState.AVAILABLE, 4)])
     take(deliveries, 9, limits=limits)
     deliveries.expire(limits.lock_ms, limits)
     with pytest.raises(ApiError, match="INVALID_RECORD_STATE"):
         answer(deliveries, 0, 0, ACCEPT, limits=limits)
-    deliveries.archive(deliveries.stored())
+    deliveries.archive(deliveries.runs_to_store())
     answer(deliveries, 0, 0, ACCEPT, limits=limits)
     assert (deliveries.start, deliveries.runs) == (1, [])
 
@@ -297,8 +301,12 @@ def test_any_order_of_events(seed: int) -> None:
                     for offset in range(part.first, part.last + 1):
                         assert offset not in finished
                         assert not any(run.first <= offset <= run.last for run in held)
-                        assert part.deliveries == counts.get(offset, 0) + 1 <= limits.deliveries_max
-                        counts[offset] = part.deliveries
+                        assert (
+                            part.delivery_count
+                            == counts.get(offset, 0) + 1
+                            <= limits.deliveries_max
+                        )
+                        counts[offset] = part.delivery_count
         elif event < 0.9:
             locks = [run for run in deliveries.runs if run.state is RecordState.ACQUIRED]
             if locks:
@@ -311,7 +319,7 @@ def test_any_order_of_events(seed: int) -> None:
                     first,
                     last,
                     *answers,
-                    member=lock.member,
+                    member=lock.member_id,
                     limits=limits,
                     now_ms=now_ms,
                 )
@@ -319,10 +327,10 @@ def test_any_order_of_events(seed: int) -> None:
             deliveries.expire(now_ms, limits)
         else:
             deliveries.release(rng.choice("abc"), limits)
-        deliveries.archive(deliveries.dead_letters(deliveries.stored())[:1])
+        deliveries.archive(deliveries.dead_letters(deliveries.runs_to_store())[:1])
         finished.update(range(deliveries.start))
         for run in deliveries.runs:
-            if run.state in FINISHED:
+            if run.state in FINISHED_STATES:
                 finished.update(range(run.first, run.last + 1))
         ends = [run.last for run in deliveries.runs]
         assert all(last < run.first for last, run in zip(ends, deliveries.runs[1:], strict=False))

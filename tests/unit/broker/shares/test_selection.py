@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from broker.shares.deliveries import Deliveries, RecordState, Run
-from broker.shares.selection import FetchBudget, Piece, Selection
+from broker.shares.deliveries import Deliveries, OffsetRun, RecordState
+from broker.shares.selection import FetchBudget, LogChunk, Selection
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.record_batch import HEADER_BYTES, build_batch
 from klamm.storage.records import CorruptBatchError, NewRecord
@@ -25,7 +25,9 @@ def test_exactly_the_batches_with_available_records_are_selected() -> None:
         log = [offsets for offsets in batches if rng.random() < 0.7]
         delivered = rng.sample(range(END), rng.randrange(END))
         runs = [
-            Run(offset, offset, rng.choice(list(RecordState)), 1) for offset in delivered if offset
+            OffsetRun(offset, offset, rng.choice(list(RecordState)), 1)
+            for offset in delivered
+            if offset
         ]
         in_use = {run.first for run in runs if run.state is not RecordState.AVAILABLE}
         room = FetchBudget(rng.randint(1, 30), rng.choice((1, 500, 5_000)), rng.randint(1, 30))
@@ -33,7 +35,9 @@ def test_exactly_the_batches_with_available_records_are_selected() -> None:
         while not selection.is_complete and selection.next_offset <= log[-1][1]:
             rest = [batches[offsets] for offsets in log if offsets[1] >= selection.next_offset]
             selection.add(
-                Piece(b"".join(rest[: rng.randint(1, 4)]), lambda _: False, END, may_have_gaps=True)
+                LogChunk(
+                    b"".join(rest[: rng.randint(1, 4)]), lambda _: False, END, may_have_gaps=True
+                )
             )
         expected = [
             (first, last)
@@ -42,7 +46,7 @@ def test_exactly_the_batches_with_available_records_are_selected() -> None:
         ]
         assert list(selection.batches) == expected, seed
         assert selection.last >= selection.first, seed
-        assert selection.records < room.records + 3, seed
+        assert selection.record_count < room.records + 3, seed
         assert selection.examined_batches <= room.batches, seed
 
 
@@ -56,5 +60,5 @@ def test_a_flipped_bit_does_not_make_the_group_skip_a_record(position: int, bit:
     damaged[position] ^= bit
     selection = Selection(Deliveries(0).available(END), FetchBudget(10, 1_000, 10))
     with pytest.raises(CorruptBatchError):
-        selection.add(Piece(batch_at(0) + damaged, lambda _: False, END, may_have_gaps=False))
+        selection.add(LogChunk(batch_at(0) + damaged, lambda _: False, END, may_have_gaps=False))
     assert (selection.last, list(selection.batches)) == (0, [(0, 0)])

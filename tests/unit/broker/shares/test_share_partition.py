@@ -12,14 +12,14 @@ from broker.replica.partition import Partition
 from broker.shares.deliveries import (
     Acknowledgement,
     AcknowledgeType,
-    Acquired,
+    AcquiredRange,
     AcquireLimits,
     DeliveryLimits,
+    OffsetRun,
     RecordState,
-    Run,
 )
 from broker.shares.selection import FetchBudget
-from broker.shares.share_partition import Services, SharePartition, StoredDeliveries
+from broker.shares.share_partition import SharePartition, SharePartitionServices, StoredDeliveries
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 from tests.deadline import DEADLINE_MS, wait_until
@@ -78,11 +78,11 @@ class PartitionLeader:
         async def first_offset(*_: object) -> Offset:
             return Offset(0)
 
-        async def write_dead_letters(_: str, __: Partition, runs: Sequence[Run]) -> None:
+        async def write_dead_letters(_: str, __: Partition, runs: Sequence[OffsetRun]) -> None:
             self.dead += [(run.first, run.last) for run in runs]
             self.rejected += [run.first for run in runs if run.is_rejected]
 
-        services = Services(
+        services = SharePartitionServices(
             storage=self.coordinator,
             clock=self.replicas.clock,
             limits=lambda _: self.limits,
@@ -101,7 +101,7 @@ async def accept(shared: SharePartition, member: str, first: int, last: int) -> 
     await shared.acknowledge(member, [Acknowledgement(first, last, [AcknowledgeType.ACCEPT])])
 
 
-def take(shared: SharePartition, member: str, records_max: int) -> list[Acquired] | None:
+def take(shared: SharePartition, member: str, records_max: int) -> list[AcquiredRange] | None:
     """Acquire up to so many records. None: there are none."""
     selection = shared.read(FetchBudget(records_max, 1_000, 100), is_committed_only=False)
     if selection is None:
@@ -118,7 +118,7 @@ async def test_it_ends_with_the_leadership(leader: PartitionLeader) -> None:
     """The replica goes on: it follows the next leader."""
     shared = await leader.begin()
     woken: list[bool] = []
-    shared.waiting[lambda: woken.append(True)] = None
+    shared.waiters[lambda: woken.append(True)] = None
     leader.replicas.publish(partition_image(leader=TWO, leader_epoch=2, partition_epoch=2))
     assert woken
     assert leader.ended == [shared]
@@ -131,7 +131,7 @@ async def test_it_ends_when_nobody_reads_it_or_can_acknowledge_anything(
     leader: PartitionLeader,
 ) -> None:
     shared = await leader.begin()
-    assert take(shared, "a", 2) == [Acquired(0, 1, 1)]
+    assert take(shared, "a", 2) == [AcquiredRange(0, 1, 1)]
     leader.has_readers = False
     shared.end_if_idle()
     assert not leader.ended, "the member still has records"
@@ -182,7 +182,7 @@ async def test_it_ends_if_offsets_were_altered_while_the_coordinator_was_away(
 async def test_the_next_leader_writes_the_dead_letters_that_are_left(
     leader: PartitionLeader,
 ) -> None:
-    runs = [Run(1, 2, RecordState.ARCHIVING, 5)]
+    runs = [OffsetRun(1, 2, RecordState.ARCHIVING, 5)]
     leader.coordinator.stored = StoredDeliveries(state_epoch=0, start=1, runs=runs)
     await leader.begin()
     await wait_until(lambda: leader.coordinator.stored.start == 3)
@@ -192,7 +192,7 @@ async def test_the_next_leader_writes_the_dead_letters_that_are_left(
 async def test_the_next_leader_knows_which_dead_letters_were_rejected(
     leader: PartitionLeader,
 ) -> None:
-    runs = [Run(1, 1, RecordState.ARCHIVING, 5), Run(2, 2, RecordState.ARCHIVING, 4)]
+    runs = [OffsetRun(1, 1, RecordState.ARCHIVING, 5), OffsetRun(2, 2, RecordState.ARCHIVING, 4)]
     leader.coordinator.stored = StoredDeliveries(state_epoch=0, start=1, runs=runs)
     await leader.begin()
     await wait_until(lambda: leader.coordinator.stored.start == 3)

@@ -17,7 +17,7 @@ from broker.peers import Peers
 from broker.replica.partition import Partition
 from broker.shares import stored_state
 from broker.shares.reading import OriginalRecords
-from broker.shares.stored_state import StoredState
+from broker.shares.stored_state import ShareStateClient
 from klamm.common.errors import ApiError, ErrorCode, NoSpaceError
 from klamm.common.ids import Epoch, Offset
 from klamm.metadata.records import ConfigRecord, ResourceType
@@ -200,7 +200,7 @@ async def test_a_slow_last_request_does_not_end_the_next_session(
 ) -> None:
     is_writing = asyncio.Event()
     may_write = asyncio.Event()
-    write = StoredState.write
+    write = ShareStateClient.write
 
     async def write_slowly(*arguments: Any) -> None:
         is_writing.set()
@@ -209,7 +209,7 @@ async def test_a_slow_last_request_does_not_end_the_next_session(
 
     append(one, "a")
     assert acquired(await member.fetch(0)) == [(0, 0, 1)]
-    monkeypatch.setattr(StoredState, "write", write_slowly)
+    monkeypatch.setattr(ShareStateClient, "write", write_slowly)
     last = asyncio.create_task(member.acknowledge(-1, (0, 0, ACCEPT)))
     await wait_until(lambda: not list(one.shares.unfinished("g")) and is_writing.is_set())
     again = await another(one, member.member_id)
@@ -224,7 +224,7 @@ async def test_an_acknowledgement_does_not_wait_for_other_states_to_load(
 ) -> None:
     is_reading = asyncio.Event()
     may_read = asyncio.Event()
-    decide = share_state.decide
+    decide = share_state.execute_operation
 
     async def decide_slowly(services: Any, group_id: str, *arguments: Any) -> Any:
         if group_id == "slow":
@@ -234,7 +234,7 @@ async def test_an_acknowledgement_does_not_wait_for_other_states_to_load(
 
     append(one, "a")
     await member.fetch(0)
-    monkeypatch.setattr(share_state, "decide", decide_slowly)
+    monkeypatch.setattr(share_state, "execute_operation", decide_slowly)
     await member.fetch(0, group_id="slow", max_wait_ms=0)
     await wait_until(is_reading.is_set)
     response = await member.acknowledge(1, (0, 0, ACCEPT))
@@ -434,7 +434,7 @@ async def begin_backlog(one: OneBroker, member: Member) -> None:
     rows = [FetchPartition(partition_index=index) for index in range(4)]
     topics = [FetchTopic(topic_id=member.topic_id, partitions=rows)]
     await member.fetch(0, topics=topics, max_wait_ms=0)
-    loading = [one.shares.of("g", (member.topic_id, index)) for index in range(4)]
+    loading = [one.shares.get_or_create("g", (member.topic_id, index)) for index in range(4)]
     await wait_until(lambda: all(partition._deliveries is not None for partition in loading))
     await wait_until(
         lambda: [state.start_offset for state in one.groups.deliveries("g").values()] == [0] * 4

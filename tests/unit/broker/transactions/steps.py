@@ -59,7 +59,7 @@ ADDS_VERSION = 12
 async def loaded(one: OneBroker) -> None:
     async with asyncio.timeout(DEADLINE_S):
         for partitions in (one.groups.partitions, one.transactions.coordinator.partitions):
-            while not all(partition.loaded for partition in partitions):
+            while not all(partition.is_loaded for partition in partitions):
                 await asyncio.sleep(0.001)
 
 
@@ -252,10 +252,10 @@ async def reload_groups(one: OneBroker) -> None:
 async def in_epoch(one: OneBroker, epoch: int, timeout_ms: int) -> ProducerEpoch:
     """A producer that has this epoch already."""
     mine = await begin(one, transaction_timeout_ms=timeout_ms)
-    partition = one.transactions.coordinator.partitions.of(ID)
+    partition = one.transactions.coordinator.partitions.for_key(ID)
     entry = await partition.wait_until_changeable(ID)
     assert entry.transaction is not None
-    await partition.execute(entry, entry.change(replace(entry.transaction, epoch=epoch)))
+    await partition.execute(entry, entry.transition_to(replace(entry.transaction, epoch=epoch)))
     return ProducerEpoch(mine.producer_id, epoch)
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from broker.transactions.state import Status, Transaction
+from broker.transactions.state import Transaction, TransactionStatus
 from broker.transactions.transaction_records import (
     CorruptTransactionRecordError,
     read,
@@ -19,7 +19,7 @@ KNOWN = Transaction(
     epoch=3,
     timeout_ms=60_000,
     last_update_ms=12,
-    status=Status.ONGOING,
+    status=TransactionStatus.ONGOING,
     partitions=frozenset([TopicPartition("ab", 1), TopicPartition("ab", 0)]),
     start_ms=11,
     version=2,

@@ -170,7 +170,7 @@ async def test_a_verified_batch_is_refused_after_the_end_of_its_transaction(
     verify = one.transactions.verification.verify
     partition = one.replicas.partition("t", 0)
     assert partition is not None
-    verified = await verify(ID, mine, [partition.name], adds=False)
+    verified = await verify(ID, mine, [partition.name], adds_partitions=False)
     assert await ended(one, mine, is_commit=False) is ALL
     await wait_until(lambda: partition.log.end_offset)
     monkeypatch.setattr(one.transactions.verification, "verify", lambda *_, **__: _given(verified))
@@ -310,7 +310,7 @@ async def test_a_pending_offset_is_deleted_with_its_topic_or_group(
 async def test_many_ids_expire_in_portions(one: OneBroker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time_slices, "TIME_SLICE_MS", 0)
     coordinator = one.transactions.coordinator
-    partition = coordinator.partitions.at(0)
+    partition = coordinator.partitions.for_index(0)
     unused = Transaction(producer_id=1, epoch=0, timeout_ms=1, last_update_ms=0)
     partition.write(Entry(), [(f"job-{number}", unused) for number in range(2_000)])
     expiring = asyncio.create_task(coordinator.expire_now())
