@@ -4,8 +4,8 @@ import subprocess
 from pathlib import Path
 from uuid import uuid4
 
-LINUX = Path("/proc/sys/kernel/random/boot_id")
-MACOS = ("/usr/sbin/sysctl", "-n", "kern.bootsessionuuid")
+LINUX_BOOT_ID_PATH = Path("/proc/sys/kernel/random/boot_id")
+MACOS_BOOT_ID_COMMAND = ("/usr/sbin/sysctl", "-n", "kern.bootsessionuuid")
 
 
 def boot_id() -> str:
@@ -15,11 +15,13 @@ def boot_id() -> str:
     as a reboot, which is slower but safe.
     """
     try:
-        return LINUX.read_text().strip()
+        return LINUX_BOOT_ID_PATH.read_text().strip()
     except OSError:
         pass
     try:
-        found = subprocess.check_output(MACOS, stderr=subprocess.DEVNULL, text=True)  # noqa: S603
-        return found.strip()
+        output = subprocess.check_output(  # noqa: S603
+            MACOS_BOOT_ID_COMMAND, stderr=subprocess.DEVNULL, text=True
+        )
+        return output.strip()
     except (OSError, subprocess.CalledProcessError):
         return str(uuid4())

@@ -19,14 +19,14 @@ class LongWork:
 
     def __init__(self) -> None:
         self.time_slices = TimeSlices()
-        self.fetches = asyncio.Semaphore(REQUESTS_MAX)
+        self.fetch_slots = asyncio.Semaphore(REQUESTS_MAX)
         """Limits how many expensive Fetch requests are handled at a time.
 
         Fetches have their own limit because other requests, such as Produce, may wait for followers
         to fetch. With a shared limit, those requests could block the fetches that they need.
         """
-        self.others = asyncio.Semaphore(REQUESTS_MAX)
-        self.large_batches = asyncio.Semaphore()
+        self.request_slots = asyncio.Semaphore(REQUESTS_MAX)
+        self.large_batch_slot = asyncio.Semaphore()
         """Lets only one ListOffsets lookup at a time search inside a large batch.
 
         Such a search holds all of the batch's records in memory.

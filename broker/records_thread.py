@@ -17,8 +17,8 @@ _thread = ThreadPoolExecutor(1, thread_name_prefix="records")
 
 
 async def run(
-    work: Callable[Parameters, Result], *args: Parameters.args, **more: Parameters.kwargs
+    work: Callable[Parameters, Result], *args: Parameters.args, **kwargs: Parameters.kwargs
 ) -> Result:
     """Queue `work` for the thread and return its result. `work` must not use shared state."""
     loop = asyncio.get_running_loop()
-    return await loop.run_in_executor(_thread, partial(work, *args, **more))
+    return await loop.run_in_executor(_thread, partial(work, *args, **kwargs))

@@ -366,7 +366,7 @@ class _Fetch:
         # Otherwise, members that leave after one fetch would all read the same partition.
         first = crc32(self._member_id.encode()) % len(keys) if keys else 0
         self._keys = [*keys[first:], *keys[:first]]
-        self._is_committed_only = services.shares.configs(self._group_id).is_committed_only
+        self._is_read_committed = services.shares.configs(self._group_id).is_read_committed
         self._quota_entity = client_of(context.principal, context.client_id)
         quota_bytes = services.quotas.remaining(
             CONSUMER_BYTE_RATE, self._quota_entity, services.clock.monotonic_ms()
@@ -450,7 +450,7 @@ class _Fetch:
             partition_budget = budget._replace(size_bytes=bytes_max)
             try:
                 selection = partition.read(
-                    partition_budget, is_committed_only=self._is_committed_only
+                    partition_budget, is_read_committed=self._is_read_committed
                 )
             except ApiError as error:
                 results[key] = _empty_result(key, error)

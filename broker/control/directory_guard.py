@@ -52,7 +52,7 @@ class DirectoryGuard:
         self._client = client
         self._directory = directory
         self._disk = disk
-        self._accepted: pb.RegisterBrokerRequest | None = None
+        self._accepted_request: pb.RegisterBrokerRequest | None = None
         """The last registration that controllers have accepted."""
         self._first_epoch: Offset | None = None
         """The broker epoch of this process's first registration."""
@@ -63,12 +63,12 @@ class DirectoryGuard:
         """Like `ControllerClient.register_broker`, but adds what is currently on disk: the
         partitions, and the incarnation ids of failed starts."""
         previous_ids = await self._disk.note_registration(UUID(bytes=request.incarnation_id))
-        complete = self._with_stored(request)
-        complete.previous_incarnation_ids.extend(id_.bytes for id_ in previous_ids)
-        response = await self._client.register_broker(complete, timeout_ms)
+        full_request = self._with_stored_partitions(request)
+        full_request.previous_incarnation_ids.extend(id_.bytes for id_ in previous_ids)
+        response = await self._client.register_broker(full_request, timeout_ms)
         if response.strays:
-            raise self._refusal()
-        self._accepted = request
+            raise self._unrecognized_directory_error()
+        self._accepted_request = request
         if self._first_epoch is None:
             self._first_epoch = Offset(response.broker_epoch)
         return response
@@ -77,12 +77,12 @@ class DirectoryGuard:
         """Check an image before the other publishers apply it. Images from before this process
         registered are skipped, because they delete nothing and may be older than the log
         directory."""
-        stored = (topic_id for _, topic_id in self._disk.stored_partitions())
+        stored_topic_ids = (topic_id for _, topic_id in self._disk.stored_partitions())
         log_dirs = [self._directory.directory_id]
         if self._disk.has_registration and is_foreign(
-            image, self._directory.node_id, log_dirs, stored
+            image, self._directory.node_id, log_dirs, stored_topic_ids
         ):
-            raise self._refusal()
+            raise self._unrecognized_directory_error()
         if self._is_replaced(image):
             # Otherwise it would take the id back as soon as the other process is stopped.
             raise StartError(
@@ -96,25 +96,25 @@ class DirectoryGuard:
         """Whether a different log directory was registered for this broker after this process
         registered. An earlier registration does not count, because restored controllers may still
         have it."""
-        registered = image.brokers.get(self._directory.node_id)
+        registration = image.brokers.get(self._directory.node_id)
         return (
-            registered is not None
+            registration is not None
             and self._first_epoch is not None
-            and registered.broker_epoch > self._first_epoch
-            and self._directory.directory_id not in registered.log_dirs
+            and registration.broker_epoch > self._first_epoch
+            and self._directory.directory_id not in registration.log_dirs
         )
 
     async def check(self) -> None:
         """Ask any controller whether it would reject a registration. Does nothing if none
         responds."""
-        if self._accepted is None:
+        if self._accepted_request is None:
             return
-        request = self._with_stored(self._accepted)
+        request = self._with_stored_partitions(self._accepted_request)
         response = pb.RegisterBrokerResponse()
         with suppress(KlammError):
             response = await self._client.validate_registration(request, CHECK_INTERVAL_MS)
         if response.strays:
-            raise self._refusal()
+            raise self._unrecognized_directory_error()
 
     async def run(self, has_session: Callable[[], bool]) -> None:
         """`check` periodically while the broker has no session, until cancelled."""
@@ -123,17 +123,22 @@ class DirectoryGuard:
             if not has_session():
                 await self.check()
 
-    def _with_stored(self, request: pb.RegisterBrokerRequest) -> pb.RegisterBrokerRequest:
-        numbers: dict[TopicId, list[int]] = {}
+    def _with_stored_partitions(
+        self, request: pb.RegisterBrokerRequest
+    ) -> pb.RegisterBrokerRequest:
+        partitions_by_topic: dict[TopicId, list[int]] = {}
         for name, topic_id in self._disk.stored_partitions():
-            numbers.setdefault(topic_id, []).append(name.partition)
-        complete = pb.RegisterBrokerRequest(
-            stored=[pb.StoredTopic(topic_id=id_.bytes, partitions=numbers[id_]) for id_ in numbers]
+            partitions_by_topic.setdefault(topic_id, []).append(name.partition)
+        full_request = pb.RegisterBrokerRequest(
+            stored=[
+                pb.StoredTopic(topic_id=id_.bytes, partitions=partitions_by_topic[id_])
+                for id_ in partitions_by_topic
+            ]
         )
-        complete.MergeFrom(request)
-        return complete
+        full_request.MergeFrom(request)
+        return full_request
 
-    def _refusal(self) -> StartError:
+    def _unrecognized_directory_error(self) -> StartError:
         topics = summarize_by_topic(name for name, _ in self._disk.stored_partitions())
         return StartError(
             f"broker {self._directory.node_id} is shutting down and keeps its data: the "

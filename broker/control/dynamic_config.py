@@ -21,11 +21,13 @@ class DynamicConfigPublisher:
         """Called by the metadata loader with each new image."""
         if not any(resource in delta.configs_changed for resource in self._resources):
             return
-        own = [image.config(*resource) for resource in self._resources]
-        names = sorted({name for keys in own for name in keys})
-        invalid = self._dynamic.update(*own)
+        configs = [image.config(*resource) for resource in self._resources]
+        names = sorted({name for keys in configs for name in keys})
+        invalid_keys = self._dynamic.update(*configs)
         _log.info("dynamic configs changed", keys=", ".join(names))
-        if invalid:
-            _log.warning("ignoring dynamic configs with invalid values", keys=", ".join(invalid))
-        if ineffective := [name for name in names if not has_effect(name)]:
-            _log.warning("some dynamic configs have no effect", keys=", ".join(ineffective))
+        if invalid_keys:
+            _log.warning(
+                "ignoring dynamic configs with invalid values", keys=", ".join(invalid_keys)
+            )
+        if ineffective_keys := [name for name in names if not has_effect(name)]:
+            _log.warning("some dynamic configs have no effect", keys=", ".join(ineffective_keys))

@@ -27,7 +27,7 @@ class FirstSync:
         """
         if self._is_done:
             return []
-        behind = [
+        out_of_sync = [
             f"{topic.name}-{partition.partition}"
             for topic in topics
             for partition in topic.partitions
@@ -35,12 +35,12 @@ class FirstSync:
             and self._broker_id not in partition.isr
             and partition.leader != NO_NODE
         ]
-        self._is_done = not behind
-        others = f" and {len(behind) - 1} more" if len(behind) > 1 else ""
-        if not behind:
+        self._is_done = not out_of_sync
+        suffix = f" and {len(out_of_sync) - 1} more" if len(out_of_sync) > 1 else ""
+        if not out_of_sync:
             return []
         text = (
             "the broker has not been in sync since it started: it is not in the ISR of "
-            f"{behind[0]}{others}"
+            f"{out_of_sync[0]}{suffix}"
         )
         return [NotReady(text, WaitReason.REPLICATION)]

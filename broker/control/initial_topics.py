@@ -58,34 +58,36 @@ async def create(
     Raises:
         StartError: A topic is refused, or there are too few brokers after `timeout_ms`.
     """
-    reported = reason = ""
+    logged_reason = reason = ""
     try:
         async with asyncio.timeout(timeout_ms / 1_000):
-            while missing := [
+            while missing_topics := [
                 topic for topic in topics if topic.name not in metadata.image.topics.by_name
             ]:
                 if reason:
                     await asyncio.sleep(RETRY_S)
-                active = sum(broker.active for broker in metadata.image.brokers.values())
-                if active < min_brokers:
+                active_count = sum(broker.active for broker in metadata.image.brokers.values())
+                if active_count < min_brokers:
                     reason = (
                         f"{MIN_BROKERS_KEY} is {min_brokers}, but the number of unfenced brokers "
-                        f"is {active}"
+                        f"is {active_count}"
                     )
                 else:
-                    reason = await _create(missing, controllers, metadata)
-                if reason and reason != reported:
+                    reason = await _try_create(missing_topics, controllers, metadata)
+                if reason and reason != logged_reason:
                     _log.info("waiting until the topics can be created", reason=reason)
-                    reported = reason
+                    logged_reason = reason
     except TimeoutError:
         raise StartError(f"{KEY}: not created within {timeout_ms:,} ms: {reason}.") from None
 
 
-async def _create(
+async def _try_create(
     topics: Sequence[InitialTopic], controllers: TopicCreator, metadata: Metadata
 ) -> str:
     """Make one attempt. Returns why another is needed, or an empty string."""
-    request = pb.CreateTopicsRequest(topics=map(_new, topics), timeout_ms=REQUEST_TIMEOUT_MS)
+    request = pb.CreateTopicsRequest(
+        topics=map(_to_new_topic, topics), timeout_ms=REQUEST_TIMEOUT_MS
+    )
     try:
         response = await controllers.create_topics(request, REQUEST_TIMEOUT_MS)
         await metadata.wait_for(Offset(response.committed_offset), REQUEST_TIMEOUT_MS)
@@ -103,7 +105,7 @@ async def _create(
     return reason
 
 
-def _new(topic: InitialTopic) -> pb.NewTopic:
+def _to_new_topic(topic: InitialTopic) -> pb.NewTopic:
     policy = topic.cleanup_policy
     return pb.NewTopic(
         name=topic.name,

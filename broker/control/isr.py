@@ -66,63 +66,63 @@ class AlterPartitionManager:
         self._controller = controller
         self._broker_id = broker_id
         self._epoch_source = epoch_source
-        self._waiting: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
+        self._unsent: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
         self._in_flight: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
-        self._changed = asyncio.Event()
+        self._has_work = asyncio.Event()
 
     def submit(
         self, topic_id: TopicId, partition: int, change: IsrChange, on_response: OnResponse
     ) -> None:
         key = (topic_id, partition)
-        if key in self._waiting or key in self._in_flight:
+        if key in self._unsent or key in self._in_flight:
             refusal = IsrResponse(error=ErrorCode.OPERATION_NOT_ATTEMPTED)
             asyncio.get_running_loop().call_soon(on_response, refusal)
             return
-        self._waiting[key] = (change, on_response)
-        self._changed.set()
+        self._unsent[key] = (change, on_response)
+        self._has_work.set()
 
     async def run(self) -> None:
         """Send proposals until cancelled."""
         time_slices = TimeSlices()
         while True:
-            await self._changed.wait()
-            while self._waiting:
-                keys = tuple(islice(self._waiting, PARTITIONS_MAX))
-                self._in_flight = {key: self._waiting.pop(key) for key in keys}
+            await self._has_work.wait()
+            while self._unsent:
+                keys = tuple(islice(self._unsent, PARTITIONS_MAX))
+                self._in_flight = {key: self._unsent.pop(key) for key in keys}
                 self._log_proposals()
                 responses = await self._send_with_retries()
                 self._log_refusals(responses)
-                sent = self._in_flight
+                sent_proposals = self._in_flight
                 self._in_flight = {}
-                for key, (_, on_response) in sent.items():
+                for key, (_, on_response) in sent_proposals.items():
                     await time_slices.wait()
-                    lost = IsrResponse(error=ErrorCode.UNKNOWN_SERVER_ERROR)
-                    on_response(responses.get(key, lost))
-            self._changed.clear()
+                    missing_response = IsrResponse(error=ErrorCode.UNKNOWN_SERVER_ERROR)
+                    on_response(responses.get(key, missing_response))
+            self._has_work.clear()
 
     def _log_proposals(self) -> None:
         log = log_for_each(_log, len(self._in_flight), "isrs proposed")
         for key, (change, _) in self._in_flight.items():
             log(
                 "isr proposed",
-                partition=self._name(key),
+                partition=self._topic_partition(key),
                 isr=list(change.isr),
                 leader_epoch=change.leader_epoch,
                 partition_epoch=change.partition_epoch,
             )
 
     def _log_refusals(self, responses: dict[PartitionKey, IsrResponse]) -> None:
-        accepted = (ErrorCode.NONE, ErrorCode.NEW_LEADER_ELECTED)
+        success_codes = (ErrorCode.NONE, ErrorCode.NEW_LEADER_ELECTED)
         errors = {
             key: response.error.name
             for key, response in responses.items()
-            if response.error not in accepted
+            if response.error not in success_codes
         }
         log = log_for_each(_log, len(errors), "isrs refused", errors=sorted({*errors.values()}))
         for key, error in errors.items():
-            log("isr refused", partition=self._name(key), error=error)
+            log("isr refused", partition=self._topic_partition(key), error=error)
 
-    def _name(self, key: PartitionKey) -> TopicPartition:
+    def _topic_partition(self, key: PartitionKey) -> TopicPartition:
         topic_id, partition = key
         return TopicPartition(self._topic_name(topic_id), partition)
 
@@ -139,13 +139,13 @@ class AlterPartitionManager:
 
     async def _send(self) -> dict[PartitionKey, IsrResponse]:
         changes = ((key, change) for key, (change, _) in self._in_flight.items())
-        request = _request(self._broker_id, self._epoch_source.broker_epoch, changes)
+        request = _build_request(self._broker_id, self._epoch_source.broker_epoch, changes)
         response = await self._controller.alter_partition(request, ATTEMPT_MS_MAX)
         # The results are in request order.
         return dict(zip(self._in_flight, map(_to_response, response.results), strict=False))
 
 
-def _request(
+def _build_request(
     broker_id: NodeId, broker_epoch: Offset, changes: Iterable[tuple[PartitionKey, IsrChange]]
 ) -> pb.AlterPartitionRequest:
     return pb.AlterPartitionRequest(
@@ -168,9 +168,9 @@ def _request(
 
 
 def _to_response(result: pb.AlterPartitionResult) -> IsrResponse:
-    known = result.error_code in ErrorCode._value2member_map_
+    is_known_code = result.error_code in ErrorCode._value2member_map_
     return IsrResponse(
-        error=ErrorCode(result.error_code) if known else ErrorCode.UNKNOWN_SERVER_ERROR,
+        error=ErrorCode(result.error_code) if is_known_code else ErrorCode.UNKNOWN_SERVER_ERROR,
         leader_epoch=Epoch(result.leader_epoch),
         partition_epoch=result.partition_epoch,
         isr=tuple(NodeId(broker_id) for broker_id in result.isr),

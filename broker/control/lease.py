@@ -29,12 +29,12 @@ class LeaderLease:
     def __init__(self) -> None:
         self.is_fenced = True
         """Whether the last heartbeat response said that the broker is fenced."""
-        self.applied = Offset(0)
+        self.applied_offset = Offset(0)
         """The end offset of the metadata that the broker has applied."""
         self._session_end_ms = 0
         self._wanted_until_ms = 0
-        self._end_ms = 0
-        self._granted = Offset(0), 0
+        self._expiry_ms = 0
+        self._latest_grant = Offset(0), 0
         """The latest lease: the offset that must be applied before it takes effect, and its expiry
         time."""
 
@@ -49,16 +49,16 @@ class LeaderLease:
         self.is_fenced = is_fenced
         self._session_end_ms = _NEVER_MS
         if lease_offset is not None:
-            self._granted = lease_offset, sent_ms + LEASE_MS
-            self.on_applied(self.applied)
+            self._latest_grant = lease_offset, sent_ms + LEASE_MS
+            self.on_applied(self.applied_offset)
 
     def on_applied(self, offset: Offset) -> None:
         """Record that the broker's partitions have taken their roles from the metadata up to this
         end offset."""
-        self.applied = offset
-        needed, end_ms = self._granted
-        if offset >= needed:
-            self._end_ms = end_ms
+        self.applied_offset = offset
+        required_offset, end_ms = self._latest_grant
+        if offset >= required_offset:
+            self._expiry_ms = end_ms
 
     def on_controller_lost(self, now_ms: int) -> None:
         """Record that the heartbeats or pings have failed. The lease still holds until it
@@ -75,7 +75,7 @@ class LeaderLease:
 
     def is_held(self, now_ms: int) -> bool:
         """Whether the broker may acknowledge `acks=1` without its followers."""
-        return not self.is_fenced and now_ms < self._end_ms
+        return not self.is_fenced and now_ms < self._expiry_ms
 
     def is_in_session(self, now_ms: int) -> bool:
         """Whether the broker believes that it is unfenced and in contact with the active

@@ -68,14 +68,14 @@ class LossReports:
         self._broker_id = broker_id
         self._epoch_source = epoch_source
         self._on_all_received = on_all_received
-        self._waiting: dict[_LossReport | _LogEndReport, None] = {}
+        self._pending_reports: dict[_LossReport | _LogEndReport, None] = {}
         """In the order in which they were reported."""
-        self._changed = asyncio.Event()
+        self._has_work = asyncio.Event()
 
     @property
     def are_all_received(self) -> bool:
         """Whether the controllers have received all reports of losses."""
-        return not any(isinstance(report, _LossReport) for report in self._waiting)
+        return not any(isinstance(report, _LossReport) for report in self._pending_reports)
 
     def report(
         self,
@@ -88,21 +88,21 @@ class LossReports:
         last_epoch: Epoch = NO_EPOCH,
     ) -> None:
         loss = _LossReport(topic_id, partition, leader_epoch, perhaps, power_failure, last_epoch)
-        self._waiting[loss] = None
-        self._changed.set()
+        self._pending_reports[loss] = None
+        self._has_work.set()
 
     def report_end(
         self, topic_id: TopicId, partition: int, leader_epoch: Epoch, end: LogEnd
     ) -> None:
-        self._waiting[_LogEndReport(topic_id, partition, leader_epoch, end)] = None
-        self._changed.set()
+        self._pending_reports[_LogEndReport(topic_id, partition, leader_epoch, end)] = None
+        self._has_work.set()
 
     async def run(self) -> None:
         """Send reports until cancelled."""
         while True:
-            await self._changed.wait()
-            self._changed.clear()
-            while reports := tuple(islice(self._waiting, PARTITIONS_MAX)):
+            await self._has_work.wait()
+            self._has_work.clear()
+            while reports := tuple(islice(self._pending_reports, PARTITIONS_MAX)):
                 retries = RetryLog(_log, "report lost replicas to the controller")
                 retrying = AsyncRetrying(
                     retry=retry_if_exception_type(KlammError),
@@ -112,7 +112,7 @@ class LossReports:
                 await retrying(self._send, reports)
                 retries.succeeded()
                 for report in reports:
-                    del self._waiting[report]
+                    del self._pending_reports[report]
             self._on_all_received()
 
     async def _send(self, reports: tuple[_LossReport | _LogEndReport, ...]) -> None:
@@ -130,13 +130,15 @@ class LossReports:
 
 
 def _loss_to_proto(loss: _LossReport) -> pb.LostReplica:
-    active = loss.power_failure
+    active_replicas = loss.power_failure
     return pb.LostReplica(
         topic_id=loss.topic_id.bytes,
         partition=loss.partition,
         leader_epoch=loss.leader_epoch,
         perhaps=loss.perhaps,
-        power_failure=None if active is None else records_pb2.BrokerList(broker_ids=active),
+        power_failure=None
+        if active_replicas is None
+        else records_pb2.BrokerList(broker_ids=active_replicas),
         last_leader_epoch=loss.last_epoch,
     )
 

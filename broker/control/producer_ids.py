@@ -1,6 +1,6 @@
 """Allocates producer ids from blocks that the active controller assigns (KIP-730).
 
-current block  [1000 … 1999]   next id = 1901, PREFETCH left
+current block  [1000 … 1999]   next id = 1901, PREFETCH_THRESHOLD left
 next block     [4000 … 4999]   requested before the current one is used up, so that nobody waits
 
 Unlike a Kafka broker, this broker requests its first block as soon as it registers. Idempotent
@@ -17,7 +17,7 @@ from klamm.v1 import controller_pb2 as pb
 
 _log = logs.logger(__name__)
 
-PREFETCH_LEFT = 100
+PREFETCH_THRESHOLD = 100
 """The next block is requested when the current one has this many ids left."""
 
 ALLOCATE_TIMEOUT_MS = 10_000
@@ -50,14 +50,14 @@ class ProducerIds:
         self._controllers = controllers
         self._broker_id = broker_id
         self._epoch_source = epoch_source
-        self._block = range(0)
-        self._ahead = range(0)
-        self._fetch: asyncio.Task[None] | None = None
+        self._current_block = range(0)
+        self._next_block = range(0)
+        self._fetch_task: asyncio.Task[None] | None = None
         self._failures = logs.RepeatedFailures(_log, "failed to allocate producer ids, retrying")
 
     def prefetch(self) -> None:
         """Request a block in the background, if few ids are left. The broker must be registered."""
-        if len(self._block) <= PREFETCH_LEFT and not self._ahead:
+        if len(self._current_block) <= PREFETCH_THRESHOLD and not self._next_block:
             self._begin_fetch()
 
     async def next_id(self, timeout_ms: int) -> int:
@@ -66,39 +66,39 @@ class ProducerIds:
         Raises:
             UnreachableError: No block is left, and none was allocated in time.
         """
-        if not self._block and not self._ahead:
+        if not self._current_block and not self._next_block:
             await self._wait_block(timeout_ms)
-        if not self._block:
-            self._block = self._ahead
-            self._ahead = range(0)
-        producer_id = self._block[0]
-        self._block = self._block[1:]
+        if not self._current_block:
+            self._current_block = self._next_block
+            self._next_block = range(0)
+        producer_id = self._current_block[0]
+        self._current_block = self._current_block[1:]
         self.prefetch()
         return producer_id
 
     async def close(self) -> None:
-        if self._fetch is not None:
-            self._fetch.cancel()
-            await asyncio.gather(self._fetch, return_exceptions=True)
+        if self._fetch_task is not None:
+            self._fetch_task.cancel()
+            await asyncio.gather(self._fetch_task, return_exceptions=True)
 
     async def _wait_block(self, timeout_ms: int) -> None:
         """Wait for a block, and for another if other callers use up its ids first."""
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
-                while not self._block and not self._ahead:
+                while not self._current_block and not self._next_block:
                     await asyncio.shield(self._begin_fetch())
         except TimeoutError:
             why = f"failed to allocate producer ids within {timeout_ms} ms"
             raise UnreachableError(why) from None
 
     def _begin_fetch(self) -> asyncio.Task[None]:
-        if self._fetch is None or self._fetch.done():
-            self._fetch = asyncio.create_task(self._fetch_block(), name="producer ids")
-        return self._fetch
+        if self._fetch_task is None or self._fetch_task.done():
+            self._fetch_task = asyncio.create_task(self._fetch_block(), name="producer ids")
+        return self._fetch_task
 
     async def _fetch_block(self) -> None:
         """Request a block until one is allocated. A block whose response is lost stays unused."""
-        while not self._ahead:
+        while not self._next_block:
             request = pb.AllocateProducerIdsRequest(
                 broker_id=self._broker_id, broker_epoch=self._epoch_source.broker_epoch
             )
@@ -109,4 +109,6 @@ class ProducerIds:
                 await asyncio.sleep(RETRY_S)
             else:
                 self._failures.succeeded("allocate")
-                self._ahead = range(block.first_producer_id, block.first_producer_id + block.count)
+                self._next_block = range(
+                    block.first_producer_id, block.first_producer_id + block.count
+                )

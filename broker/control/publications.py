@@ -1,6 +1,6 @@
 """Applies metadata changes to a broker's components in order, without blocking the event loop.
 
-    MetadataLoader ──▶ add(steps) ──▶ the first STEPS_AT_ONCE now ──▶ the others in `run`
+    MetadataLoader ──▶ add(steps) ──▶ the first IMMEDIATE_STEPS_MAX now ──▶ the others in `run`
 
 A *publication* applies one change. It is an iterator that yields before each small step, such as
 assigning one partition its role. Each publication finishes before the next one starts. The broker
@@ -40,8 +40,8 @@ class Publications:
         """Start a publication, or queue it behind earlier ones. Errors in its first steps
         propagate."""
         if not self._queue:
-            taken = sum(1 for _ in islice(steps, IMMEDIATE_STEPS_MAX))
-            if taken < IMMEDIATE_STEPS_MAX:
+            step_count = sum(1 for _ in islice(steps, IMMEDIATE_STEPS_MAX))
+            if step_count < IMMEDIATE_STEPS_MAX:
                 return
         self._queue.append(steps)
         self._is_complete.clear()

@@ -62,7 +62,7 @@ async def download(
     """
     clock = clock or SystemClock()
     reader = SnapshotReader(snapshot_id)
-    rest = bytearray()
+    buffer = bytearray()
     position = 0
     chunk_bytes = CHUNK_BYTES_FIRST
     stream: SnapshotStream = MessageStream(node.quorum.FetchSnapshot(), node.address)
@@ -81,19 +81,19 @@ async def download(
                     observer=True,
                 )
             )
-            response = await _chunk(stream, position)
-            chunk_bytes = _sized(chunk_bytes, clock.monotonic_ms() - began_ms)
+            response = await _receive_chunk(stream, position)
+            chunk_bytes = _next_chunk_size(chunk_bytes, clock.monotonic_ms() - began_ms)
             position += len(response.chunk)
-            rest += response.chunk
-            await _read(reader, rest, snapshot_id)
+            buffer += response.chunk
+            await _read_complete_batches(reader, buffer, snapshot_id)
             on_chunk(position)
             if position >= response.size_bytes:
                 break
     finally:
         stream.close()
-    if rest:
+    if buffer:
         raise CorruptSnapshotError(
-            f"{format_name(snapshot_id)}: {len(rest)} trailing bytes after the last batch"
+            f"{format_name(snapshot_id)}: {len(buffer)} trailing bytes after the last batch"
         )
     return reader
 
@@ -109,13 +109,13 @@ def raise_if_refused(error: pb.QuorumError.ValueType, address: str) -> None:
         raise OverloadedError(f"{address} is overloaded")
     if error != pb.QUORUM_ERROR_UNSPECIFIED:
         # A newer controller may send a code without a name.
-        known = pb.QuorumError.DESCRIPTOR.values_by_number.get(error)
+        enum_value = pb.QuorumError.DESCRIPTOR.values_by_number.get(error)
         raise ConnectionLostError(
-            f"{address} rejected the request: {error if known is None else known.name}"
+            f"{address} rejected the request: {error if enum_value is None else enum_value.name}"
         )
 
 
-async def _chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotResponse:
+async def _receive_chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotResponse:
     try:
         async with asyncio.timeout(CHUNK_MS_MAX / 1_000):
             response = await stream.receive()
@@ -127,33 +127,35 @@ async def _chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotRespo
     return response
 
 
-def _sized(chunk_bytes: int, took_ms: int) -> int:
+def _next_chunk_size(chunk_bytes: int, took_ms: int) -> int:
     """Choose the size of the next chunk, given the last one's size and duration."""
-    low, high = CHUNK_BYTES
+    min_bytes, max_bytes = CHUNK_BYTES
     if took_ms > CHUNK_MS:
-        return max(low, chunk_bytes // 2)
+        return max(min_bytes, chunk_bytes // 2)
     if took_ms < CHUNK_MS // 4:
-        return min(high, chunk_bytes * 2)
+        return min(max_bytes, chunk_bytes * 2)
     return chunk_bytes
 
 
-async def _read(reader: SnapshotReader, rest: bytearray, snapshot_id: OffsetAndEpoch) -> None:
-    """Read the complete batches at the start of `rest`, and remove them."""
-    data = bytes(rest)
-    at = 0
+async def _read_complete_batches(
+    reader: SnapshotReader, buffer: bytearray, snapshot_id: OffsetAndEpoch
+) -> None:
+    """Read the complete batches at the start of `buffer`, and remove them."""
+    data = bytes(buffer)
+    position = 0
     time_slices = TimeSlices()
-    while len(data) - at >= HEADER_BYTES:
+    while len(data) - position >= HEADER_BYTES:
         try:
-            size = peek_header(data, at).size_bytes
+            size = peek_header(data, position).size_bytes
         except CorruptBatchError as error:
             raise CorruptSnapshotError(f"{format_name(snapshot_id)}: {error}") from error
         if size > BATCH_BYTES_MAX:
             raise CorruptSnapshotError(
                 f"{format_name(snapshot_id)}: invalid batch size of {size} bytes"
             )
-        if len(data) - at < size:
+        if len(data) - position < size:
             break
-        reader.add_batch(memoryview(data)[at : at + size])
-        at += size
+        reader.add_batch(memoryview(data)[position : position + size])
+        position += size
         await time_slices.wait()
-    del rest[:at]
+    del buffer[:position]

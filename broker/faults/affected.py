@@ -22,14 +22,14 @@ _COMMITS = (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT)
 
 
 def affected_partitions(
-    services: BrokerServices, context: RequestContext, request: Any, then: str
+    services: BrokerServices, context: RequestContext, request: Any, outcome: str
 ) -> list[AffectedPartition]:
-    """The records or committed offsets that a request would write, for each partition. `then` is
+    """The records or committed offsets that a request would write, for each partition. `outcome` is
     the fault's outcome. Empty for requests that write neither."""
-    affected = partial(AffectedPartition, then=then, client_id=context.client_id or "")
+    new_partition = partial(AffectedPartition, then=outcome, client_id=context.client_id or "")
     if context.api_key is ApiKey.PRODUCE:
         return [
-            affected(
+            new_partition(
                 topic=name,
                 partition=partition_data.index,
                 offset=_end_offset(services, name, partition_data.index),
@@ -41,7 +41,7 @@ def affected_partitions(
             if 0 < len(partition_data.records or b"") <= RECORDS_BYTES_MAX
         ]
     return [
-        affected(
+        new_partition(
             topic=name,
             partition=partition_data.partition_index,
             offset=partition_data.committed_offset,

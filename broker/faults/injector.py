@@ -23,7 +23,7 @@ from broker.api.error_responses import error_response
 from broker.api.served import APIS
 from broker.faults import logs
 from broker.faults.affected import affected_partitions, fetched_selector_values, topic_name
-from broker.faults.link import FaultLink, OnAdvance, OnLook
+from broker.faults.link import FaultLink, ListUnfinished, OnAdvance
 from broker.faults.reads import Reads
 from broker.faults.responses import has_error, keep_innermost_errors, merge
 from broker.faults.sessions import SESSION_APIS, Sessions
@@ -56,58 +56,60 @@ log = logger(__name__)
 CLIENTS = "clients"
 """Stands for all callers except other brokers."""
 
-Affected = list[AffectedPartition]
+AffectedPartitions = list[AffectedPartition]
 
 
 class Faults:
     """The active faults. They replace handlers in the dispatcher's table."""
 
-    def __init__(self, table: MutableMapping[int, Api], services: BrokerServices) -> None:
-        self._table = table
-        self._originals = dict(table)
+    def __init__(self, apis: MutableMapping[int, Api], services: BrokerServices) -> None:
+        self._apis = apis
+        self._original_apis = dict(apis)
         self._authorizer = services.authorizer
         self._sessions = Sessions(services)
         self._link = FaultLink(self.apply, self._sessions.carry_out)
         self._reads = Reads(self._link.send)
-        self._cut: tuple[str, ...] = ()
-        self._cut_changed = asyncio.Event()
+        self._cut_off_callers: tuple[str, ...] = ()
+        self._cut_off_changed = asyncio.Event()
 
-    async def connect(self, socket: str, node: str, advance: OnAdvance, look: OnLook) -> None:
+    async def connect(
+        self, socket: str, node: str, advance: OnAdvance, list_unfinished: ListUnfinished
+    ) -> None:
         """Connect to the `FaultService`, and carry out its commands from now on; see
         `FaultLink.connect`. If the service does not respond, the broker runs without faults."""
         try:
-            await self._link.connect(socket, node, advance, look)
+            await self._link.connect(socket, node, advance, list_unfinished)
         except OSError as error:
             log.warning("fault injection is unavailable", socket=socket, reason=str(error))
 
-    def apply(self, wanted: SetFaults) -> None:
+    def apply(self, command: SetFaults) -> None:
         """Replace the active faults, wrapping the affected handlers and restoring the others."""
-        self._cut = wanted.cut
-        self._cut_changed.set()
-        self._cut_changed = asyncio.Event()
-        if not wanted.watches_sessions:
+        self._cut_off_callers = command.cut
+        self._cut_off_changed.set()
+        self._cut_off_changed = asyncio.Event()
+        if not command.watches_sessions:
             self._sessions.forget()
-        for key, api in self._originals.items():
-            of_api = {
+        for key, api in self._original_apis.items():
+            api_faults = {
                 number: fault
-                for number, fault in wanted.faults.items()
+                for number, fault in command.faults.items()
                 if fault.api in (None, api.key.title)
                 and (fault.then != PRODUCTION_LOG or api.key in logs.APIS)
             }
-            if of_api or wanted.is_recording:
+            if api_faults or command.is_recording:
                 api = APIS[key]
-                if of_api:
-                    api = _FaultyApi(api, of_api, self._link).declaration
-                if wanted.is_recording:
+                if api_faults:
+                    api = _FaultyApi(api, api_faults, self._link).declaration
+                if command.is_recording:
                     api = replace(api, handle=partial(self._handle_and_record, api))
                 api = api if self._authorizer is None else with_authorization(api, self._authorizer)
-            if wanted.notices_reads and api.key is ApiKey.FETCH:
-                api = replace(api, handle=partial(self._read, api.handle))
-            if wanted.watches_sessions and api.key in SESSION_APIS:
+            if command.notices_reads and api.key is ApiKey.FETCH:
+                api = replace(api, handle=partial(self._handle_and_report_reads, api.handle))
+            if command.watches_sessions and api.key in SESSION_APIS:
                 api = replace(api, handle=partial(self._sessions.handle, api.handle))
-            if wanted.cut:
-                api = replace(api, handle=partial(self._unless_cut, api.handle))
-            self._table[key] = api
+            if command.cut:
+                api = replace(api, handle=partial(self._handle_unless_cut_off, api.handle))
+            self._apis[key] = api
 
     def _handle_and_record(
         self, api: Api, services: BrokerServices, context: RequestContext, request: Any
@@ -115,10 +117,10 @@ class Faults:
         """Handle a request, and record it once it has a response. For the test's own observer, only
         Fetch is recorded, to show that the test has looked at a topic."""
         is_fetch = api.key is ApiKey.FETCH
-        if not _is_of_application(context) and not (is_fetch and context.client_id == OBSERVER):
+        if not _is_from_application(context) and not (is_fetch and context.client_id == OBSERVER):
             return api.handle(services, context, request)
-        if is_fetch and (refusal := _without_session(request)):
-            return refusal
+        if is_fetch and (rejection := _disable_fetch_session(request)):
+            return rejection
         selector_values = _selector_values(services, context, api.role, request)
         response = api.handle(services, context, request)
         return (
@@ -135,39 +137,39 @@ class Faults:
         response: AnyResponse | Awaitable[AnyResponse],
     ) -> AnyResponse:
         response = await _wait_for_response(response)
-        is_done = not has_error(response)
+        has_succeeded = not has_error(response)
         if isinstance(response, FetchResponse):
-            fetched = fetched_selector_values(services, response)
-            selector_values = fetched or selector_values
-            is_done = bool(fetched)
+            fetched_values = fetched_selector_values(services, response)
+            selector_values = fetched_values or selector_values
+            has_succeeded = bool(fetched_values)
         api = context.api_key.title
         client_id = context.client_id or ""
-        self._link.send(RecordedRequest(api, client_id, selector_values, is_done))
+        self._link.send(RecordedRequest(api, client_id, selector_values, has_succeeded))
         return response
 
-    def _read(
+    def _handle_and_report_reads(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
     ) -> AnyResponse | Awaitable[AnyResponse]:
         """Handle a Fetch request, and report the offsets at which the client begins to read."""
-        if not _is_of_application(context):
+        if not _is_from_application(context):
             return handle(services, context, request)
         return self._reads.handle(handle, services, context, request)
 
-    def _unless_cut(
+    def _handle_unless_cut_off(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
     ) -> AnyResponse | Awaitable[AnyResponse]:
         caller = sending_broker(context.client_id) or CLIENTS
-        if caller not in self._cut:
+        if caller not in self._cut_off_callers:
             return handle(services, context, request)
-        return self._after_cut(caller, partial(handle, services, context, request))
+        return self._handle_when_reconnected(caller, partial(handle, services, context, request))
 
-    async def _after_cut(
+    async def _handle_when_reconnected(
         self, caller: str, handle: Callable[[], AnyResponse | Awaitable[AnyResponse]]
     ) -> AnyResponse:
         """Wait until the caller is no longer cut off, and then handle the request. As after a real
         network failure, a client that has given up by then gets no response."""
-        while caller in self._cut:
-            await self._cut_changed.wait()
+        while caller in self._cut_off_callers:
+            await self._cut_off_changed.wait()
         return await _wait_for_response(handle())
 
 
@@ -177,97 +179,102 @@ class _FaultyApi:
     def __init__(self, api: Api, faults: Mapping[int, Fault], link: FaultLink) -> None:
         self._api = api
         self._should_inject = link.should_inject
-        self._of_requests = {n: fault for n, fault in faults.items() if not fault.affects_response}
-        self._of_responses = {n: fault for n, fault in faults.items() if fault.affects_response}
+        self._request_faults = {
+            n: fault for n, fault in faults.items() if not fault.affects_response
+        }
+        self._response_faults = {n: fault for n, fault in faults.items() if fault.affects_response}
 
     @property
     def declaration(self) -> Api:
         """The API with the wrapped handler. If a fault can hold a request, later requests of its
         connection wait, so that they do not overtake it."""
-        waits = bool(self._of_requests)
+        can_hold_requests = bool(self._request_faults)
         return replace(
             self._api,
             handle=self._handle,
-            is_change=self._api.is_change or waits,
-            is_exclusive=self._api.is_exclusive or waits,
+            is_change=self._api.is_change or can_hold_requests,
+            is_exclusive=self._api.is_exclusive or can_hold_requests,
         )
 
     def _handle(
         self, services: BrokerServices, context: RequestContext, request: Any
     ) -> AnyResponse | Awaitable[AnyResponse]:
-        if not _is_of_application(context):
+        if not _is_from_application(context):
             return self._api.handle(services, context, request)
-        if self._api.key is ApiKey.FETCH and (refusal := _without_session(request)):
-            return refusal
-        for fault in self._of_requests.values():
-            if self._divided(services, context, request, fault)[0] is not None:
+        if self._api.key is ApiKey.FETCH and (rejection := _disable_fetch_session(request)):
+            return rejection
+        for fault in self._request_faults.values():
+            if self._split_by_fault(services, context, request, fault)[0] is not None:
                 # As in Apache Kafka, a request is handled even if its client has disconnected.
                 return asyncio.shield(self._handle_faulty(services, context, request))
-        return self._carry_out(services, context, request)
+        return self._handle_with_response_faults(services, context, request)
 
     async def _handle_faulty(
         self, services: BrokerServices, context: RequestContext, request: Any
     ) -> AnyResponse:
         """Apply the request faults, oldest first, and handle whatever part of the request they have
         not rejected."""
-        refused: list[Any] = []
-        causes: list[tuple[Any, ErrorCode]] = []
-        marked: list[SelectorValues] = []
-        for number, fault in self._of_requests.items():
-            affected, rest = self._divided(services, context, request, fault)
-            if affected is None:
+        error_responses: list[Any] = []
+        rejected_parts: list[tuple[Any, ErrorCode]] = []
+        needing_markers: list[SelectorValues] = []
+        for number, fault in self._request_faults.items():
+            affected_part, rest = self._split_by_fault(services, context, request, fault)
+            if affected_part is None:
                 continue
-            partitions = self._partitions(services, context, affected, fault)
-            if not await self._should_inject(number, partitions, _group(request)):
+            partitions = self._affected_partitions(services, context, affected_part, fault)
+            if not await self._should_inject(number, partitions, _group_id(request)):
                 continue
             if fault.then in (REQUEST_LOST, APPLICATION_KILLED):
-                raise self._lost(fault)
+                raise self._connection_fault(fault)
             if fault.then in LOG_OUTCOMES:
-                selector_values = _selector_values(services, context, self._api.role, affected)
-                marked += await logs.change(
-                    services, context, affected, selector_values, fault.then
+                selector_values = _selector_values(services, context, self._api.role, affected_part)
+                needing_markers += await logs.apply_outcome(
+                    services, context, affected_part, selector_values, fault.then
                 )
             if fault.error is not None:
-                refused.append(self._refused(context, affected, fault))
-                causes.append((affected, fault.error))
+                error_responses.append(self._error_response(context, affected_part, fault))
+                rejected_parts.append((affected_part, fault.error))
                 request = rest
                 if request is None:
                     break
         response: AnyResponse
         if request is None:
-            response = refused.pop(0)
+            response = error_responses.pop(0)
         else:
-            if refused and self._api.key is ApiKey.FETCH:
+            if error_responses and self._api.key is ApiKey.FETCH:
                 request.max_wait_ms = 0  # Return errors immediately.
-            response = await _wait_for_response(self._carry_out(services, context, request))
-        logs.append_markers(services, marked)
+            response = await _wait_for_response(
+                self._handle_with_response_faults(services, context, request)
+            )
+        logs.append_markers(services, needing_markers)
         key = context.api_key
         version = context.api_version
-        for affected, code in causes:
+        for affected_part, code in rejected_parts:
             if key is ApiKey.PRODUCE:
-                _keep_from_being_overtaken(services, context, affected, code)
-        if refused and isinstance(response, Encoded):
+                _keep_from_being_overtaken(services, context, affected_part, code)
+        if error_responses and isinstance(response, Encoded):
             response = decode_response(
                 key, version, memoryview(b"".join(map(bytes, response.body)))
             )
-        for refusal in refused:
+        for rejection in error_responses:
             results = results_of(key, version)
             assert results is not None, "the request was divided"
-            merge(results, response, refusal)
+            merge(results, response, rejection)
         return response
 
-    def _carry_out(
+    def _handle_with_response_faults(
         self, services: BrokerServices, context: RequestContext, request: Any
     ) -> AnyResponse | Awaitable[AnyResponse]:
         """Handle a request, and apply the response faults."""
         faults = {
-            number: (fault, self._partitions(services, context, affected, fault))
-            for number, fault in self._of_responses.items()
-            if (affected := self._divided(services, context, request, fault)[0]) is not None
+            number: (fault, self._affected_partitions(services, context, affected_part, fault))
+            for number, fault in self._response_faults.items()
+            if (affected_part := self._split_by_fault(services, context, request, fault)[0])
+            is not None
         }
         response = self._api.handle(services, context, request)
         return (
-            self._apply_response_faults(services, _group(request), response, faults)
+            self._apply_response_faults(services, _group_id(request), response, faults)
             if faults
             else response
         )
@@ -277,7 +284,7 @@ class _FaultyApi:
         services: BrokerServices,
         group: str,
         response: AnyResponse | Awaitable[AnyResponse],
-        faults: Mapping[int, tuple[Fault, Affected]],
+        faults: Mapping[int, tuple[Fault, AffectedPartitions]],
     ) -> AnyResponse:
         """Apply the response faults. They skip a response with an error, because its request had no
         effect. A consumer's Fetch counts only if it returned records."""
@@ -295,20 +302,20 @@ class _FaultyApi:
                     continue
             is_injected = await self._should_inject(number, partitions, group, topics)
             if is_injected and fault.then == RESPONSE_LOST:
-                raise self._lost(fault)
+                raise self._connection_fault(fault)
         return response
 
     @staticmethod
-    def _partitions(
-        services: BrokerServices, context: RequestContext, affected: Any, fault: Fault
-    ) -> Affected:
+    def _affected_partitions(
+        services: BrokerServices, context: RequestContext, affected_part: Any, fault: Fault
+    ) -> AffectedPartitions:
         """The records or offsets that the affected part of a request would write. Empty for a fault
         with `times=None`, which can affect any number of requests."""
         if fault.times is None:
             return []
-        return affected_partitions(services, context, affected, fault.then)
+        return affected_partitions(services, context, affected_part, fault.then)
 
-    def _divided(
+    def _split_by_fault(
         self, services: BrokerServices, context: RequestContext, request: Any, fault: Fault
     ) -> tuple[Any, Any]:
         """The part of a request that a fault affects, and the rest; see
@@ -319,9 +326,9 @@ class _FaultyApi:
         def is_affected(values: SelectorValues) -> bool:
             return _selects(fault, values) and _has_role(services, self._api.role, values)
 
-        return _divided(services, context, request, is_affected)
+        return _split_request(services, context, request, is_affected)
 
-    def _refused(self, context: RequestContext, request: Any, fault: Fault) -> Any:
+    def _error_response(self, context: RequestContext, request: Any, fault: Fault) -> Any:
         """The response to a request, or a part of one, with the fault's error."""
         key = context.api_key
         version = context.api_version
@@ -329,7 +336,7 @@ class _FaultyApi:
         assert code is not None, "it has one"
         response = error_response(key, version, request, code, "a test injected this error")
         if response is None:  # Produce with acks=0
-            raise self._lost(fault)
+            raise self._connection_fault(fault)
         if self._api.role in (Role.LEADER, Role.REPLICA) or (fault.topic, fault.partition) != (
             None,
             None,
@@ -337,7 +344,7 @@ class _FaultyApi:
             keep_innermost_errors(results_of(key, version), response)
         return response
 
-    def _lost(self, fault: Fault) -> ConnectionFault:
+    def _connection_fault(self, fault: Fault) -> ConnectionFault:
         return ConnectionFault("fault", self._api.key.title, f"a test injected {fault}")
 
 
@@ -360,11 +367,11 @@ def _selects(fault: Fault, values: SelectorValues) -> bool:
     return all(getattr(fault, name) in (None, values.get(name)) for name in SELECTORS)
 
 
-def _group(request: Any) -> str:
+def _group_id(request: Any) -> str:
     return getattr(request, "group_id", None) or ""
 
 
-def _without_session(request: FetchRequest) -> FetchResponse | None:
+def _disable_fetch_session(request: FetchRequest) -> FetchResponse | None:
     """Keep a client from using a fetch session, whose requests and responses would omit partitions.
     Returns an error response if the request is already part of a session."""
     if request.session_epoch > INITIAL_EPOCH:
@@ -379,34 +386,34 @@ def _selector_values(
     """A request's partitions, groups and transactional ids for which this broker has `role`."""
     selector_values: list[SelectorValues] = []
 
-    def note(values: SelectorValues) -> bool:
+    def collect(values: SelectorValues) -> bool:
         if _has_role(services, role, values):
             selector_values.append(values)
         return False
 
-    _divided(services, context, request, note)
+    _split_request(services, context, request, collect)
     return selector_values
 
 
-def _is_of_application(context: RequestContext) -> bool:
+def _is_from_application(context: RequestContext) -> bool:
     """Whether the request comes from an application, rather than a broker or a test's observer."""
     return context.client_id != OBSERVER and sending_broker(context.client_id) is None
 
 
-def _divided(
+def _split_request(
     services: BrokerServices, context: RequestContext, request: Any, affects: Affects
 ) -> tuple[Any, Any]:
     """Like `matching.split_request`, but `affects` gets topic names even if the request uses topic
     ids."""
 
-    def named(values: SelectorValues) -> bool:
+    def affects_by_name(values: SelectorValues) -> bool:
         topic = values.get("topic")
         if isinstance(topic, UUID):
             topic_image = services.image.topics.by_id.get(TopicId(topic))
             values = {**values, "topic": topic_image and topic_image.name}
         return affects(values)
 
-    return split_request(results_of(context.api_key, context.api_version), request, named)
+    return split_request(results_of(context.api_key, context.api_version), request, affects_by_name)
 
 
 async def _wait_for_response(response: AnyResponse | Awaitable[AnyResponse]) -> AnyResponse:

@@ -23,7 +23,7 @@ CONNECT_TIMEOUT_S = 10.0
 OnAdvance = Callable[[AdvanceTime], Awaitable[None]]
 """Applies the time that a test has added, and returns once the resulting work is done."""
 
-OnLook = Callable[[str], Iterable[SharedRecords]]
+ListUnfinished = Callable[[str], Iterable[SharedRecords]]
 """Returns the unfinished records that this broker knows for a share group's id."""
 
 OnSessions = Callable[[EndSessions | Rebalance], Awaitable[int]]
@@ -37,14 +37,16 @@ class FaultLink:
         """`apply` replaces the active faults."""
         self._apply = apply
         self._on_sessions = on_sessions
-        self._commands: set[asyncio.Task[None]] = set()
+        self._command_tasks: set[asyncio.Task[None]] = set()
         self._numbers = count()
         self._decisions: dict[int, asyncio.Future[bool]] = {}
         """The requests that are waiting for the service, keyed by their `Matched` message
         numbers."""
-        self._advancing: asyncio.Task[None] | None = None
+        self._advance_task: asyncio.Task[None] | None = None
 
-    async def connect(self, socket: str, node: str, advance: OnAdvance, look: OnLook) -> None:
+    async def connect(
+        self, socket: str, node: str, advance: OnAdvance, list_unfinished: ListUnfinished
+    ) -> None:
         """Connect to the Unix socket `socket` as the broker named `node`. Returns when the current
         faults and the added time are applied. Later commands are carried out in the background.
 
@@ -52,22 +54,22 @@ class FaultLink:
             OSError: The service does not respond.
         """
         self._advance = advance
-        self._look = look
+        self._list_unfinished = list_unfinished
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             reader, self._writer = await asyncio.open_unix_connection(socket, limit=LINE_BYTES_MAX)
             self.send(messages.Hello(node))
             while not isinstance(await self._receive(reader), SetFaults):
                 pass
-        if self._advancing is not None:
-            await self._advancing
-        self._reading = asyncio.create_task(self._read(reader), name="faults")
+        if self._advance_task is not None:
+            await self._advance_task
+        self._read_task = asyncio.create_task(self._read(reader), name="faults")
 
     async def should_inject(
         self,
-        fault: int,
+        fault_number: int,
         affected: list[AffectedPartition],
         group: str = "",
-        fetched: tuple[str, ...] = (),
+        fetched_topics: tuple[str, ...] = (),
     ) -> bool:
         """Ask whether the fault with this number affects a request that matches it; `Matched`
         describes the arguments. If the fault holds or delays the request, this returns when the
@@ -76,7 +78,7 @@ class FaultLink:
             return False
         number = next(self._numbers)
         self._decisions[number] = asyncio.get_running_loop().create_future()
-        self.send(messages.Matched(number, fault, affected, group, fetched))
+        self.send(messages.Matched(number, fault_number, affected, group, fetched_topics))
         return await self._decisions[number]
 
     def send(self, message: messages.ToService) -> None:
@@ -111,12 +113,12 @@ class FaultLink:
                 if not (decision := self._decisions.pop(message.number)).done():
                     decision.set_result(message.happens)
             case AdvanceTime():
-                self._advancing = asyncio.create_task(self._on_advance(message), name="advance")
+                self._advance_task = asyncio.create_task(self._on_advance(message), name="advance")
             case EndSessions() | Rebalance():
-                self._commands.add(task := asyncio.create_task(self._carry_out(message)))
-                task.add_done_callback(self._commands.discard)
+                self._command_tasks.add(task := asyncio.create_task(self._carry_out(message)))
+                task.add_done_callback(self._command_tasks.discard)
             case Look():
-                self.send(Done(message.number, tuple(self._look(message.group))))
+                self.send(Done(message.number, tuple(self._list_unfinished(message.group))))
             case SetFaults():
                 self._apply(message)
                 self.send(Done(message.number))

@@ -39,7 +39,7 @@ APIS = (ApiKey.PRODUCE, ApiKey.LIST_OFFSETS, ApiKey.FETCH)
 BATCH_OFFSETS = 1_000_000_000
 """How many offsets one empty batch covers. The number has to fit in 32 bits."""
 
-REPLICATION_S = 5.0
+REPLICATION_TIMEOUT_S = 5.0
 POLL_S = 0.002
 """How long to wait until followers have the empty batches, and how often to look."""
 
@@ -57,12 +57,12 @@ UNDECODABLE_VALUE = b"\xff\xff klamm: undecodable \xff"
 """Not valid UTF-8, JSON or Protocol Buffers, and without a schema registry's magic byte."""
 
 
-async def change(
+async def apply_outcome(
     services: BrokerServices,
     context: RequestContext,
     request: Any,
     selector_values: Iterable[SelectorValues],
-    then: str,
+    outcome: str,
 ) -> list[SelectorValues]:
     """Apply one of `fault.LOG_OUTCOMES` before a request is handled. The records of a Produce may
     be replaced in `request`.
@@ -70,37 +70,39 @@ async def change(
     Returns:
         The partitions for `append_markers`, after the request was handled.
     """
-    if then == PRODUCTION_LOG:
-        for partition in _led(services, selector_values):
+    if outcome == PRODUCTION_LOG:
+        for partition in _led_partitions(services, selector_values):
             with suppress(ApiError, TimeoutError):
                 await _begin_at_large_offset(partition)
-    marked: list[SelectorValues] = []
+    needing_markers: list[SelectorValues] = []
     for topic in request.topic_data if context.api_key is ApiKey.PRODUCE else ():
         name = topic_name(services, topic.name, topic.topic_id)
         for partition_data in topic.partition_data:
             values: SelectorValues = {"topic": name, "partition": partition_data.index}
-            for partition in _led(services, [values]):
+            for partition in _led_partitions(services, [values]):
                 with suppress(ApiError, CorruptBatchError):
                     if 0 < len(partition_data.records or b"") <= BATCH_BYTES_MAX:
-                        _check(services, partition, partition_data.records)
-                        partition_data.records = _changed(
-                            partition, context, partition_data.records, then
+                        _validate_batch(services, partition, partition_data.records)
+                        partition_data.records = _rewrite_batch(
+                            partition, context, partition_data.records, outcome
                         )
-                        is_marked = not peek_header(partition_data.records).is_transactional
-                        marked += [values] if is_marked and then == PRODUCTION_LOG else []
-    return marked
+                        needs_markers = not peek_header(partition_data.records).is_transactional
+                        needing_markers += (
+                            [values] if needs_markers and outcome == PRODUCTION_LOG else []
+                        )
+    return needing_markers
 
 
 def append_markers(services: BrokerServices, selector_values: Iterable[SelectorValues]) -> None:
     """Append an abort marker and a commit marker to each of these partitions. The aborted
     transaction has no records, because read_uncommitted consumers would receive them."""
-    for partition in _led(services, selector_values):
+    for partition in _led_partitions(services, selector_values):
         with suppress(ApiError):
             partition.end_transaction(MARKER._replace(is_commit=False))
             partition.end_transaction(MARKER)
 
 
-def _led(
+def _led_partitions(
     services: BrokerServices, selector_values: Iterable[SelectorValues]
 ) -> Iterator[Partition]:
     """Yield the partitions that this broker leads, except those of internal topics."""
@@ -116,16 +118,16 @@ async def _begin_at_large_offset(partition: Partition) -> None:
     start = Offset(PRODUCTION_LOG_START)
     if partition.log.end_offset == 0:
         for _ in range(start // BATCH_OFFSETS):
-            empty = empty_batch(Offset(0), Offset(BATCH_OFFSETS - 1), Epoch(0))
-            partition.append_from_coordinator(memoryview(bytearray(empty)))
+            empty_data = empty_batch(Offset(0), Offset(BATCH_OFFSETS - 1), Epoch(0))
+            partition.append_from_coordinator(memoryview(bytearray(empty_data)))
     if partition.log.end_offset == start:
-        async with asyncio.timeout(REPLICATION_S):
+        async with asyncio.timeout(REPLICATION_TIMEOUT_S):
             while partition.high_watermark < start:  # noqa: ASYNC110 - Only Produce has a wait.
                 await asyncio.sleep(POLL_S)
         partition.delete_before(start)
 
 
-def _check(services: BrokerServices, partition: Partition, batch: memoryview) -> None:
+def _validate_batch(services: BrokerServices, partition: Partition, batch: memoryview) -> None:
     """Check the batch as a normal append would.
 
     Raises:
@@ -138,14 +140,14 @@ def _check(services: BrokerServices, partition: Partition, batch: memoryview) ->
     )
 
 
-def _changed(
-    partition: Partition, context: RequestContext, batch: memoryview, then: str
+def _rewrite_batch(
+    partition: Partition, context: RequestContext, batch: memoryview, outcome: str
 ) -> memoryview:
     """Return the batch to append in place of a producer's. Extra batches may be appended first."""
     header = peek_header(batch)
     # Other producers compute their records' offsets from the first one, so there must be no gaps.
     may_split = context.client_id == TEST_PRODUCER and header.producer_id < 0
-    if then == PRODUCTION_LOG and not (may_split and header.records_count <= SPLIT_RECORDS_MAX):
+    if outcome == PRODUCTION_LOG and not (may_split and header.records_count <= SPLIT_RECORDS_MAX):
         return batch
     records = [
         NewRecord(record.value, record.key, record.headers, record.timestamp_ms)
@@ -153,20 +155,23 @@ def _changed(
     ]
     if not records:
         return batch
-    if then in (TOMBSTONE, UNDECODABLE):
-        odd = records[0]._replace(value=None if then == TOMBSTONE else UNDECODABLE_VALUE)
-        partition.append_as_leader(_batch([odd]), requires_min_isr=True)
+    if outcome in (TOMBSTONE, UNDECODABLE):
+        bad_record = records[0]._replace(value=None if outcome == TOMBSTONE else UNDECODABLE_VALUE)
+        partition.append_as_leader(_build_batch([bad_record]), requires_min_isr=True)
         return batch
-    if then == PRODUCTION_LOG:
+    if outcome == PRODUCTION_LOG:
         for record in records[:-1]:
-            partition.append_as_leader(_batch([record]), requires_min_isr=True)
+            partition.append_as_leader(_build_batch([record]), requires_min_isr=True)
             partition.end_transaction(MARKER)
-        return _batch(records[-1:])
-    if then != NO_KEY:
-        records = [one._replace(headers=(*one.headers, (HEADER_NAME, None))) for one in records]
+        return _build_batch(records[-1:])
+    if outcome != NO_KEY:
+        records = [
+            original._replace(headers=(*original.headers, (HEADER_NAME, None)))
+            for original in records
+        ]
     elif "compact" not in partition.config.cleanup_policy:  # Such topics need keys.
-        records = [one._replace(key=None) for one in records]
-    return _batch(
+        records = [original._replace(key=None) for original in records]
+    return _build_batch(
         records,
         transactional=header.is_transactional,
         producer_id=header.producer_id,
@@ -175,7 +180,7 @@ def _changed(
     )
 
 
-def _batch(records: Sequence[NewRecord], **producer: Any) -> memoryview:
+def _build_batch(records: Sequence[NewRecord], **producer: Any) -> memoryview:
     """Build a batch whose offsets can still be assigned."""
     first_ms = records[0].timestamp_ms or 0
     data = build_batch(

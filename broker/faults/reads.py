@@ -19,8 +19,8 @@ reported."""
 class Reads:
     """The fetch offsets of all connections."""
 
-    def __init__(self, tell: Callable[[ReadStart], None]) -> None:
-        self._tell = tell
+    def __init__(self, report: Callable[[ReadStart], None]) -> None:
+        self._report = report
         self._positions: WeakKeyDictionary[ConnectionState, dict[object, int]] = WeakKeyDictionary()
 
     def handle(
@@ -37,7 +37,7 @@ class Reads:
                     name = topic_name(services, topic.topic, topic.topic_id)
                     if name is not None:
                         client_id = context.client_id or ""
-                        self._tell(ReadStart(client_id, name, partition_data.partition, offset))
+                        self._report(ReadStart(client_id, name, partition_data.partition, offset))
                 if key in positions or len(positions) < POSITIONS_MAX:
                     positions[key] = offset
         return handle(services, context, request)

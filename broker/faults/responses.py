@@ -3,20 +3,24 @@
 from dataclasses import fields, is_dataclass
 from typing import Any
 
-from broker.listener.pieces import is_same
+from broker.listener.pieces import is_same_resource
 from klamm.protocol.results import Results
 
 
-def merge(results: Results, response: Any, more: Any) -> None:
-    """Add the results of `more` to `response`, where each topic gets one entry."""
+def merge(results: Results, response: Any, other_response: Any) -> None:
+    """Add the results of `other_response` to `response`, where each topic gets one entry."""
     entries = getattr(response, results.results)
     inner = results.inner
-    for new in getattr(more, results.results):
-        same = [entry for entry in entries if inner and is_same(entry, new, inner.results)]
-        if inner and same:
-            merge(inner, same[0], new)
+    for new_entry in getattr(other_response, results.results):
+        matching_entries = [
+            entry
+            for entry in entries
+            if inner and is_same_resource(entry, new_entry, inner.results)
+        ]
+        if inner and matching_entries:
+            merge(inner, matching_entries[0], new_entry)
         else:
-            entries.append(new)
+            entries.append(new_entry)
 
 
 def keep_innermost_errors(results: Results | None, response: Any) -> None:

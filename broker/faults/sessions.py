@@ -29,10 +29,10 @@ SESSION_APIS = (*GROUP_APIS, ApiKey.INIT_PRODUCER_ID, ApiKey.END_TXN)
 SESSIONS_MAX = 10_000
 """The maximum number of watched sessions. Any others end only when they time out."""
 
-CLOSING_S = 0.5
+CLOSE_WAIT_S = 0.5
 """How much later than the test a broker may notice that a process has exited."""
 
-HEARTBEAT_S = 3.5
+HEARTBEAT_WAIT_S = 3.5
 """How long to wait for a member's next heartbeat. Most clients send one every 3 s."""
 
 
@@ -49,16 +49,16 @@ class Sessions:
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
-        self._closed: dict[_Session, asyncio.Event] = {}
+        self._close_events: dict[_Session, asyncio.Event] = {}
         """For each session, an event that is set when the connection of its latest request
         closes."""
-        self._unnotified: dict[str, tuple[asyncio.Future[None], Rebalance]] = {}
+        self._pending_notifications: dict[str, tuple[asyncio.Future[None], Rebalance]] = {}
         """The groups that have not yet learned of a rebalance, by group id."""
-        self._ending: set[asyncio.Task[None]] = set()
+        self._expiry_tasks: set[asyncio.Task[None]] = set()
 
     def forget(self) -> None:
         """Forget all connections."""
-        self._closed.clear()
+        self._close_events.clear()
 
     def handle(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
@@ -68,12 +68,12 @@ class Sessions:
             session = _Session(request.group_id, request.member_id)
         else:
             session = _Session(transactional_id=request.transactional_id or "")
-        has_capacity = session in self._closed or len(self._closed) < SESSIONS_MAX
+        has_capacity = session in self._close_events or len(self._close_events) < SESSIONS_MAX
         if has_capacity and (session.member_id or session.transactional_id):
-            self._closed[session] = closed = asyncio.Event()
-            context.connection.on_closed[session] = closed.set
-        if session.group in self._unnotified:
-            notified, command = self._unnotified.pop(session.group)
+            self._close_events[session] = close_event = asyncio.Event()
+            context.connection.on_closed[session] = close_event.set
+        if session.group in self._pending_notifications:
+            notified, command = self._pending_notifications.pop(session.group)
             notified.set_result(None)
             if command.fetched:
                 return _handle_after_delay(handle, services, context, request)
@@ -83,52 +83,54 @@ class Sessions:
         """Carry out a command. For a `Rebalance`, returns the number of affected members."""
         if isinstance(command, Rebalance):
             return await self._rebalance(command)
-        await self._end_closed()
+        await self._expire_disconnected()
         return 0
 
     async def _rebalance(self, command: Rebalance) -> int:
-        members = 0
+        member_count = 0
         notifications = []
         topics = command.fetched or set(self._services.image.topics.by_name) - set(command.written)
         for partition in self._services.groups.partitions.loaded():
             for group_id, entry in list(partition.groups.items()):
                 if not _is_selected(entry, command, topics):
                     continue
-                members += len(entry.group.members)
+                member_count += len(entry.group.members)
                 with suppress(KlammError):  # The write failed, so the group gets a new coordinator.
-                    _take_partitions(partition, entry, expels=command.expels)
+                    _revoke_partitions(partition, entry, expels=command.expels)
                 if command.fetched or command.written:
                     notifications.append(asyncio.get_running_loop().create_future())
-                    self._unnotified[group_id] = notifications[-1], command
+                    self._pending_notifications[group_id] = notifications[-1], command
         if notifications:
-            await asyncio.wait(notifications, timeout=HEARTBEAT_S)
-            self._unnotified = {
+            await asyncio.wait(notifications, timeout=HEARTBEAT_WAIT_S)
+            self._pending_notifications = {
                 key: pending
-                for key, pending in self._unnotified.items()
+                for key, pending in self._pending_notifications.items()
                 if pending[1] is not command
             }
             if command.written:
                 await asyncio.sleep(CLIENT_REACTION_S)
-        return members
+        return member_count
 
-    async def _end_closed(self) -> None:
+    async def _expire_disconnected(self) -> None:
         """End the sessions whose connections are closed. Those whose connections are closed within
-        CLOSING_S are ended in the background."""
-        for session, closed in list(self._closed.items()):
-            if closed.is_set():
-                await self._end_when(session, closed)
+        CLOSE_WAIT_S are ended in the background."""
+        for session, close_event in list(self._close_events.items()):
+            if close_event.is_set():
+                await self._expire_when_closed(session, close_event)
             else:
-                self._ending.add(task := asyncio.create_task(self._end_when(session, closed)))
-                task.add_done_callback(self._ending.discard)
+                self._expiry_tasks.add(
+                    task := asyncio.create_task(self._expire_when_closed(session, close_event))
+                )
+                task.add_done_callback(self._expiry_tasks.discard)
 
-    async def _end_when(self, session: _Session, closed: asyncio.Event) -> None:
+    async def _expire_when_closed(self, session: _Session, close_event: asyncio.Event) -> None:
         # An error means that the session has ended already, or has another coordinator.
         with suppress(TimeoutError, KlammError):
-            async with asyncio.timeout(CLOSING_S):
-                await closed.wait()
-            if self._closed.get(session) is not closed:
+            async with asyncio.timeout(CLOSE_WAIT_S):
+                await close_event.wait()
+            if self._close_events.get(session) is not close_event:
                 return  # The session has moved to another connection.
-            del self._closed[session]
+            del self._close_events[session]
             if session.transactional_id:
                 await self._services.transactions.coordinator.abort(session.transactional_id)
             else:
@@ -160,7 +162,7 @@ def _is_selected(entry: GroupEntry, command: Rebalance, topics: Iterable[str]) -
     return client_ids != {TEST_PRODUCER} and bool(group.subscribed_among(set(topics)))
 
 
-def _take_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bool) -> None:
+def _revoke_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bool) -> None:
     """Take all partitions from the group's members. With `expels`, remove the members.
 
     Raises:

@@ -26,17 +26,17 @@ _random = SystemRandom()
 class FetchSessions:
     """A broker's incremental sessions, at most `max.incremental.fetch.session.cache.slots`."""
 
-    def __init__(self, slots: int, draw: Callable[[int], int] = _random.randrange) -> None:
-        """`draw(n)` returns a random number below n. Session ids are random, so that a client does
-        not use another client's session by accident."""
+    def __init__(self, slots: int, random_below: Callable[[int], int] = _random.randrange) -> None:
+        """`random_below(n)` returns a random number below n. Session ids are random, so that a
+        client does not use another client's session by accident."""
         self._slots = slots
-        self._draw = draw
-        self._by_id: dict[int, IncrementalSession] = {}
+        self._random_below = random_below
+        self._sessions_by_id: dict[int, IncrementalSession] = {}
         """Ordered by last use, the oldest first."""
         self._partition_count = 0
 
     def __len__(self) -> int:
-        return len(self._by_id)
+        return len(self._sessions_by_id)
 
     def begin(
         self,
@@ -46,7 +46,7 @@ class FetchSessions:
         replica_id: NodeId,
         now_ms: int,
         principal: str = "",
-        is_committed_only: bool = False,
+        is_read_committed: bool = False,
     ) -> FetchSession:
         """Find or create the session for a fetch, and apply the request to it.
 
@@ -57,7 +57,7 @@ class FetchSessions:
                 FETCH_SESSION_TOPIC_ID_ERROR: the client has to begin a new session.
         """
         self._end_idle(now_ms)
-        existing = self._by_id.get(request.session_id)
+        existing = self._sessions_by_id.get(request.session_id)
         if existing is not None and existing.principal != principal:
             existing = None  # It belongs to another user.
         if request.session_epoch not in (INITIAL_EPOCH, FINAL_EPOCH):
@@ -69,10 +69,10 @@ class FetchSessions:
             existing.on_request(
                 request,
                 uses_topic_ids=uses_topic_ids,
-                is_committed_only=is_committed_only,
+                is_read_committed=is_read_committed,
                 now_ms=now_ms,
             )
-            self._use(existing, len(existing.partitions) - count_before)
+            self._touch(existing, len(existing.partitions) - count_before)
             self._check_limits(existing, request)
             return existing
         if existing is not None:
@@ -81,7 +81,7 @@ class FetchSessions:
             request,
             uses_topic_ids=uses_topic_ids,
             replica_id=replica_id,
-            is_committed_only=is_committed_only,
+            is_read_committed=is_read_committed,
             principal=principal,
             now_ms=now_ms,
         )
@@ -89,7 +89,7 @@ class FetchSessions:
     def end_poll(self, replica_id: NodeId) -> ErrorCode:
         """Have a follower's fetch answered immediately, even if it has not arrived yet. Returns
         NONE, or FETCH_SESSION_ID_NOT_FOUND if that follower has no session."""
-        for session in reversed(self._by_id.values()):
+        for session in reversed(self._sessions_by_id.values()):
             if session.replica_id == replica_id and isinstance(session, FollowerSession):
                 session.end_poll()
                 return ErrorCode.NONE
@@ -101,7 +101,7 @@ class FetchSessions:
         *,
         uses_topic_ids: bool,
         replica_id: NodeId,
-        is_committed_only: bool,
+        is_read_committed: bool,
         principal: str,
         now_ms: int,
     ) -> FetchSession:
@@ -109,30 +109,34 @@ class FetchSessions:
         if is_follower:
             # An older fetch that arrives late on the previous connection would report a lower
             # fetch offset than the follower has acknowledged since.
-            former = [key for key, it in self._by_id.items() if it.replica_id == replica_id]
-            for session_id in former:
+            old_session_ids = [
+                key
+                for key, existing in self._sessions_by_id.items()
+                if existing.replica_id == replica_id
+            ]
+            for session_id in old_session_ids:
                 self._end(session_id)
-        count = sum(len(topic.partitions) for topic in request.topics)
-        wanted = request.session_epoch == INITIAL_EPOCH and not _has_long_names(request)
-        if not (wanted and self._has_capacity(count, is_follower=is_follower)):
+        partition_count = sum(len(topic.partitions) for topic in request.topics)
+        wants_session = request.session_epoch == INITIAL_EPOCH and not _has_long_names(request)
+        if not (wants_session and self._has_capacity(partition_count, is_follower=is_follower)):
             return OneShotSession(
                 request,
                 uses_topic_ids=uses_topic_ids,
                 replica_id=replica_id,
-                is_committed_only=is_committed_only,
+                is_read_committed=is_read_committed,
                 now_ms=now_ms,
             )
-        kind = FollowerSession if is_follower else IncrementalSession
-        session = kind(
+        session_class = FollowerSession if is_follower else IncrementalSession
+        session = session_class(
             self._new_id(),
             request,
             uses_topic_ids=uses_topic_ids,
             replica_id=replica_id,
-            is_committed_only=is_committed_only,
+            is_read_committed=is_read_committed,
             principal=principal,
             now_ms=now_ms,
         )
-        self._use(session, len(session.partitions))
+        self._touch(session, len(session.partitions))
         return session
 
     def _check_limits(self, existing: IncrementalSession, request: FetchRequest) -> None:
@@ -144,21 +148,21 @@ class FetchSessions:
             self._end(existing.session_id)
             raise ApiError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND, "too many partitions in sessions")
 
-    def _use(self, session: IncrementalSession, added_partitions: int) -> None:
+    def _touch(self, session: IncrementalSession, added_partitions: int) -> None:
         self._partition_count += added_partitions
-        self._by_id.pop(session.session_id, None)
-        self._by_id[session.session_id] = session
+        self._sessions_by_id.pop(session.session_id, None)
+        self._sessions_by_id[session.session_id] = session
 
     def _end(self, session_id: int) -> None:
-        session = self._by_id.pop(session_id, None)
+        session = self._sessions_by_id.pop(session_id, None)
         if session is not None:
             self._partition_count -= len(session.partitions)
             session.close()
 
     def _end_idle(self, now_ms: int) -> None:
-        while self._by_id:
-            oldest = next(iter(self._by_id.values()))
-            if now_ms - oldest.used_ms < EVICTION_MS:
+        while self._sessions_by_id:
+            oldest = next(iter(self._sessions_by_id.values()))
+            if now_ms - oldest.last_used_ms < EVICTION_MS:
                 return
             self._end(oldest.session_id)
 
@@ -166,10 +170,12 @@ class FetchSessions:
         """Whether there is room for another session. A follower evicts consumers' sessions if
         necessary."""
         while (
-            len(self._by_id) >= self._slots
+            len(self._sessions_by_id) >= self._slots
             or self._partition_count + partition_count > PARTITIONS_MAX
         ):
-            consumers = (session for session in self._by_id.values() if session.replica_id < 0)
+            consumers = (
+                session for session in self._sessions_by_id.values() if session.replica_id < 0
+            )
             oldest = next(consumers, None) if is_follower else None
             if oldest is None:
                 return False
@@ -178,8 +184,8 @@ class FetchSessions:
 
     def _new_id(self) -> int:
         while True:
-            session_id = 1 + self._draw(EPOCH_MAX)
-            if session_id not in self._by_id:
+            session_id = 1 + self._random_below(EPOCH_MAX)
+            if session_id not in self._sessions_by_id:
                 return session_id
 
 
@@ -204,7 +210,7 @@ class ConnectionSessions:
         request: FetchRequest,
         *,
         uses_topic_ids: bool,
-        is_committed_only: bool,
+        is_read_committed: bool,
         principal: str,
         now_ms: int,
     ) -> ConnectionSession | None:
@@ -216,21 +222,30 @@ class ConnectionSessions:
         session = self._by_connection.get(connection)
         if session is not None and session.is_in_use:
             return None
-        count = sum(len(topic.partitions) for topic in request.topics)
-        others = self._partition_count - (0 if session is None else len(session.partitions))
-        if not 0 < count <= CONNECTION_PARTITIONS_MAX - others or _has_long_names(request):
+        partition_count = sum(len(topic.partitions) for topic in request.topics)
+        other_partition_count = self._partition_count - (
+            0 if session is None else len(session.partitions)
+        )
+        if (
+            not 0 < partition_count <= CONNECTION_PARTITIONS_MAX - other_partition_count
+            or _has_long_names(request)
+        ):
             self.end(connection)
             return None
-        if session is None or session.valid_for != (uses_topic_ids, is_committed_only, principal):
+        if session is None or session.request_settings != (
+            uses_topic_ids,
+            is_read_committed,
+            principal,
+        ):
             self.end(connection)
             session = ConnectionSession(
                 uses_topic_ids=uses_topic_ids,
-                is_committed_only=is_committed_only,
+                is_read_committed=is_read_committed,
                 principal=principal,
                 now_ms=now_ms,
             )
         session.on_request(request, now_ms)
-        self._partition_count = others + len(session.partitions)
+        self._partition_count = other_partition_count + len(session.partitions)
         self._by_connection.pop(connection, None)
         self._by_connection[connection] = session
         return session
@@ -245,7 +260,7 @@ class ConnectionSessions:
     def _end_idle(self, now_ms: int) -> None:
         while self._by_connection:
             connection, oldest = next(iter(self._by_connection.items()))
-            if now_ms - oldest.used_ms < EVICTION_MS:
+            if now_ms - oldest.last_used_ms < EVICTION_MS:
                 return
             self.end(connection)
 

@@ -27,14 +27,14 @@ class OneShotSession(FetchSession):
         *,
         uses_topic_ids: bool,
         replica_id: NodeId,
-        is_committed_only: bool,
+        is_read_committed: bool,
         now_ms: int,
     ) -> None:
         super().__init__(
             Lifetime.ONE_REQUEST,
             uses_topic_ids=uses_topic_ids,
             replica_id=replica_id,
-            is_committed_only=is_committed_only,
+            is_read_committed=is_read_committed,
             now_ms=now_ms,
         )
         self._replace_partitions(request)
@@ -62,16 +62,16 @@ class ConnectionSession(FetchSession):
     """
 
     def __init__(
-        self, *, uses_topic_ids: bool, is_committed_only: bool, principal: str, now_ms: int
+        self, *, uses_topic_ids: bool, is_read_committed: bool, principal: str, now_ms: int
     ) -> None:
         super().__init__(
             Lifetime.CACHED,
             uses_topic_ids=uses_topic_ids,
             replica_id=NO_NODE,
-            is_committed_only=is_committed_only,
+            is_read_committed=is_read_committed,
             now_ms=now_ms,
         )
-        self.valid_for = (uses_topic_ids, is_committed_only, principal)
+        self.request_settings = (uses_topic_ids, is_read_committed, principal)
         """A request that differs in any of these needs a new session."""
         self.is_in_use = False
         """Whether a request is still waiting for its response."""
@@ -82,7 +82,7 @@ class ConnectionSession(FetchSession):
         use."""
         self._replace_partitions(request)
         self.is_in_use = True
-        self.used_ms = now_ms
+        self.last_used_ms = now_ms
 
     def begin_read(self, topics: object, acls: object) -> None:
         # Partitions do not report a revoked ACL, and may report a deleted topic only later.
@@ -90,7 +90,7 @@ class ConnectionSession(FetchSession):
         if topics is not known_topics or acls is not known_acls:
             self._metadata = (topics, acls)
             for entry in self.partitions.values():
-                entry.quiet_result = None
+                entry.cached_result = None
 
     def partitions_to_read(self, replicas: Replicas) -> list[Key]:
         return list(self.partitions)
@@ -98,12 +98,12 @@ class ConnectionSession(FetchSession):
     def on_read(self, entry: SessionPartition, data: PartitionData, *, reached_end: bool) -> None:
         entry.is_new = False
         if reached_end and self._lifetime is Lifetime.CACHED:
-            entry.quiet_result = data
+            entry.cached_result = data
 
     def on_sent(self, results: Iterable[PartitionResult], bytes_max: int) -> None:
         self.is_in_use = False
 
     def wake(self, partition: WatchedPartition, *, can_wait: bool = False) -> None:
-        self.partitions[self._key(partition)].quiet_result = None
+        self.partitions[self._key(partition)].cached_result = None
         if self._wake_request is not None and not can_wait:
             self._wake_request()

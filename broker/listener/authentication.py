@@ -31,7 +31,9 @@ from klamm.security.scram import ScramError
 from klamm.security.tokens import TokenError, TokenVerifier, token_of
 from klamm.telemetry.logs import RateLimitedLogger, logger
 
-OPEN_APIS = frozenset({ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})
+UNAUTHENTICATED_APIS = frozenset(
+    {ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE}
+)
 """APIs that are answered before authentication."""
 
 REQUESTS_MAX = 20
@@ -40,10 +42,10 @@ REQUESTS_MAX = 20
 REAUTHENTICATE_AFTER_MS = 1_000
 """The minimum time before a client may reauthenticate."""
 
-FAILED_TOKEN = b'{"status":"invalid_token"}'
+INVALID_TOKEN_RESPONSE = b'{"status":"invalid_token"}'
 """RFC 7628, section 3.2.2."""
 
-_SCRAM = {
+_SCRAM_MECHANISMS = {
     "SCRAM-SHA-256": ScramMechanism.SCRAM_SHA_256,
     "SCRAM-SHA-512": ScramMechanism.SCRAM_SHA_512,
 }
@@ -86,8 +88,8 @@ class Authenticator:
         self.clock = clock
         self.users = users
         oauth = None if security.sasl is None else security.sasl.oauth
-        self.tokens = None if oauth is None else TokenVerifier(oauth, clock)
-        self.failures = RateLimitedLogger(logger(__name__))
+        self.token_verifier = None if oauth is None else TokenVerifier(oauth, clock)
+        self.failure_log = RateLimitedLogger(logger(__name__))
         self.time_slices = TimeSlices()
         """For checking credentials. Parsing a large token takes milliseconds."""
         self._secret = cluster_id.encode()
@@ -96,9 +98,9 @@ class Authenticator:
         """Return a user's credential. An unknown user gets a fake one that no password matches. The
         fake is the same on all listeners and brokers, so that clients cannot tell which users
         exist."""
-        known = self.users().get(user)
-        if known is not None:
-            return known
+        stored_credential = self.users().get(user)
+        if stored_credential is not None:
+            return stored_credential
         seed = hmac.digest(self._secret, repr(user).encode(), "sha512")
         size = 32 if user[1] is ScramMechanism.SCRAM_SHA_256 else 64
         return ScramCredential(seed[:_FAKE_SALT_BYTES], seed[:size], seed[:size], _FAKE_ITERATIONS)
@@ -118,19 +120,19 @@ class Authentication:
         request."""
         self.on_authenticated: Callable[[], None] = lambda: None
         """Called whenever the client has authenticated."""
-        self._of = authenticator
+        self._authenticator = authenticator
         self._sasl = sasl
-        self._requests = 0
+        self._request_count = 0
         """Requests before authentication."""
         self._mechanism = ""
         """The mechanism that was chosen with SaslHandshake, until the client is authenticated."""
-        self._authenticated_by = ""
+        self._authenticated_mechanism = ""
         self._scram: scram.ServerSession | None = None
         self._scram_user = ""
         self._token_refusal = ""
         """Why the last token was refused."""
         self._authenticated_ms = 0
-        self._ends_ms: int | None = None
+        self._session_expiry_ms: int | None = None
 
     @property
     def mechanisms(self) -> tuple[str, ...]:
@@ -140,19 +142,22 @@ class Authentication:
     def failure_delay_ms(self) -> int:
         return self._sasl.failure_delay_ms
 
-    def refusal(self, api_key: int) -> str:
+    def rejection_reason(self, api_key: int) -> str:
         """Return why a request must not be answered, or an empty string if it may be."""
         if self.has_failed:
             return "the client failed to authenticate"
         if not self.principal:
-            self._requests += 1
-            if self._requests > REQUESTS_MAX:
+            self._request_count += 1
+            if self._request_count > REQUESTS_MAX:
                 return f"the client sent {REQUESTS_MAX} requests without authenticating"
-        if api_key in OPEN_APIS:
+        if api_key in UNAUTHENTICATED_APIS:
             return ""
         if not self.principal:
             return "the client has not authenticated"
-        if self._ends_ms is not None and self._of.clock.monotonic_ms() >= self._ends_ms:
+        if (
+            self._session_expiry_ms is not None
+            and self._authenticator.clock.monotonic_ms() >= self._session_expiry_ms
+        ):
             return f"the session of {self.principal} has expired without re-authentication"
         return ""
 
@@ -164,8 +169,8 @@ class Authentication:
             AuthenticationError: Re-authentication must use the same mechanism.
         """
         if self.principal:
-            age_ms = self._of.clock.monotonic_ms() - self._authenticated_ms
-            if self._ends_ms is None or age_ms < REAUTHENTICATE_AFTER_MS:
+            age_ms = self._authenticator.clock.monotonic_ms() - self._authenticated_ms
+            if self._session_expiry_ms is None or age_ms < REAUTHENTICATE_AFTER_MS:
                 raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "the client is already authenticated")
         if self._mechanism:
             raise ApiError(
@@ -177,9 +182,9 @@ class Authentication:
                 ErrorCode.UNSUPPORTED_SASL_MECHANISM,
                 "the mechanism is not enabled; the response lists the enabled mechanisms",
             )
-        if self.principal and mechanism != self._authenticated_by:
+        if self.principal and mechanism != self._authenticated_mechanism:
             raise AuthenticationError(
-                f"{self.principal} previously authenticated with {self._authenticated_by}"
+                f"{self.principal} previously authenticated with {self._authenticated_mechanism}"
             )
         self._mechanism = mechanism
         self.expects_raw_message = is_raw
@@ -194,7 +199,7 @@ class Authentication:
             ApiError: ILLEGAL_SASL_STATE.
             AuthenticationError: Authentication failed; the connection is to be closed.
         """
-        await self._of.time_slices.wait()
+        await self._authenticator.time_slices.wait()
         if self.has_failed:  # An earlier message failed while this one waited.
             raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "the client failed to authenticate")
         if not self._mechanism:
@@ -216,20 +221,20 @@ class Authentication:
         principal = USER + step.user
         if self.principal not in ("", principal):
             raise AuthenticationError(f"{self.principal} tried to re-authenticate as {principal}")
-        now_ms = self._of.clock.monotonic_ms()
+        now_ms = self._authenticator.clock.monotonic_ms()
         lifetimes = [self._sasl.max_reauth_ms.get(self._mechanism, 0) or None]
         if step.expires_ms is not None:
-            lifetimes.append(max(1, step.expires_ms - self._of.clock.wall_ms()))
-        known = [lifetime for lifetime in lifetimes if lifetime is not None]
-        self._ends_ms = now_ms + min(known) if known else None
+            lifetimes.append(max(1, step.expires_ms - self._authenticator.clock.wall_ms()))
+        limited_lifetimes = [lifetime for lifetime in lifetimes if lifetime is not None]
+        self._session_expiry_ms = now_ms + min(limited_lifetimes) if limited_lifetimes else None
         self.principal = principal
-        self._authenticated_by = self._mechanism
+        self._authenticated_mechanism = self._mechanism
         self._mechanism = ""
         self._scram = None
         self.expects_raw_message = False
         self._authenticated_ms = now_ms
         self.on_authenticated()
-        return step.server_message, min(known, default=0)
+        return step.server_message, min(limited_lifetimes, default=0)
 
     def close(self) -> None:
         """Drop the callback when the connection closes. It refers back to this object, and the
@@ -239,51 +244,53 @@ class Authentication:
     def fail(self, **fields: object) -> None:
         """Log why authentication has failed, and answer nothing more."""
         self.has_failed = True
-        self._of.failures.warning("authentication failed", **fields)
+        self._authenticator.failure_log.warning("authentication failed", **fields)
 
     async def _step(self, message: bytes) -> bytes | AuthenticatedUser:
         match self._mechanism:
             case "PLAIN":
-                return self._plain(message)
+                return self._handle_plain(message)
             case "OAUTHBEARER":
-                return await self._token(message)
-        return self._challenge(message)
+                return await self._handle_oauthbearer(message)
+        return self._handle_scram(message)
 
-    def _plain(self, message: bytes) -> AuthenticatedUser:
+    def _handle_plain(self, message: bytes) -> AuthenticatedUser:
         """PLAIN, see RFC 4616."""
         parts = message.split(b"\0")
         if len(parts) != 3 or not parts[1]:
             raise AuthenticationError("PLAIN: malformed message")
-        authorized, user, password = (part.decode(errors="replace") for part in parts)
-        if authorized not in ("", user):
+        authorization_id, user, password = (part.decode(errors="replace") for part in parts)
+        if authorization_id not in ("", user):
             raise AuthenticationError(
-                f"PLAIN: {user} asked to act as {authorized}, which is not supported"
+                f"PLAIN: {user} asked to act as {authorization_id}, which is not supported"
             )
         expected = self._sasl.plain_users.get(user)
-        is_right = hmac.compare_digest(password.encode(), (expected or "").encode())
-        if not expected or not is_right:
+        is_match = hmac.compare_digest(password.encode(), (expected or "").encode())
+        if not expected or not is_match:
             raise AuthenticationError(f"PLAIN: unknown user {user} or wrong password")
         return AuthenticatedUser(user)
 
-    def _challenge(self, message: bytes) -> bytes | AuthenticatedUser:
+    def _handle_scram(self, message: bytes) -> bytes | AuthenticatedUser:
         if self._scram is None:
-            mechanism = _SCRAM[self._mechanism]
+            mechanism = _SCRAM_MECHANISMS[self._mechanism]
             session = scram.ServerSession(mechanism, secrets.token_urlsafe(scram.NONCE_BYTES))
             self._scram_user = session.user(message)
             self._scram = session
-            return session.challenge(message, self._of.credential((self._scram_user, mechanism)))
+            return session.challenge(
+                message, self._authenticator.credential((self._scram_user, mechanism))
+            )
         return AuthenticatedUser(self._scram_user, self._scram.verify(message))
 
-    async def _token(self, message: bytes) -> bytes | AuthenticatedUser:
+    async def _handle_oauthbearer(self, message: bytes) -> bytes | AuthenticatedUser:
         """Handle OAUTHBEARER. After an invalid token, the client gets an error and has to
         acknowledge it. Only then does authentication fail (RFC 7628)."""
         if self._token_refusal:
             raise TokenError(self._token_refusal)
-        verifier = self._of.tokens
+        verifier = self._authenticator.token_verifier
         assert verifier is not None, "the mechanism is offered"
         try:
             token = await verifier.verify(token_of(message))
         except TokenError as error:
             self._token_refusal = str(error)[:_REFUSAL_CHARACTERS_MAX]
-            return FAILED_TOKEN
+            return INVALID_TOKEN_RESPONSE
         return AuthenticatedUser(token.user, expires_ms=token.expires_ms)

@@ -26,7 +26,7 @@ SCRATCH_BYTES = 64 * 1024
 FIRST_BUFFER_BYTES = 128 * 1024
 """The initial buffer size for a frame that did not arrive in one piece."""
 
-FIRST_SHARE = 128
+FIRST_BUFFER_DIVISOR = 128
 """The initial buffer is at most 1/128 of the client's frame size limit. That limit is low before
 authentication, so clients that announce a request and then send nothing cost little memory."""
 
@@ -47,7 +47,7 @@ except for very large tokens."""
 UNAUTHENTICATED_BYTES_MAX = 16 * 1024 * 1024
 """It is allowed more as long as all unauthenticated clients together stay below this."""
 
-GROWTH = 4
+GROWTH_FACTOR = 4
 """Factor by which a full buffer grows. The bytes are copied to a new buffer, which is faster than
 resizing the old one (0.05 ms instead of 1 ms for 1 MB): the allocator reuses memory for common
 sizes, but a resized block gets new pages."""
@@ -91,7 +91,7 @@ class Scratch:
         count towards `unleased_bytes`."""
 
     @property
-    def is_short(self) -> bool:
+    def is_low_on_memory(self) -> bool:
         return self.unleased_bytes >= UNLEASED_BYTES_MAX
 
 
@@ -100,14 +100,14 @@ class FrameReader:
     their number, and repeat."""
 
     __slots__ = (
-        "_filled",
+        "_filled_bytes",
         "_frame",
+        "_frame_size",
         "_is_unauthenticated",
         "_login_bytes",
         "_needs_lease",
+        "_partial_size_field",
         "_scratch",
-        "_size",
-        "_size_bytes",
         "_unleased_bytes",
         "frame_bytes_max",
     )
@@ -115,12 +115,12 @@ class FrameReader:
     def __init__(self, scratch: Scratch, frame_bytes_max: int) -> None:
         self.frame_bytes_max = frame_bytes_max
         self._scratch = scratch
-        self._size_bytes = b""
+        self._partial_size_field = b""
         """The first bytes of a size, if it has not arrived completely."""
         self._frame: LargeFrame | None = None
         """The frame that is being received; None between frames."""
-        self._size = 0
-        self._filled = 0
+        self._frame_size = 0
+        self._filled_bytes = 0
         self._needs_lease = False
         self._unleased_bytes = 0
         """This frame's contribution to `Scratch.unleased_bytes`."""
@@ -134,7 +134,7 @@ class FrameReader:
         self.frame_bytes_max = frame_bytes_max
         size_bytes = self._unleased_bytes
         self._count_unleased(0)
-        self._forget_login()
+        self._release_login_bytes()
         self._is_unauthenticated = is_unauthenticated
         self._count_unleased(size_bytes)
 
@@ -159,7 +159,7 @@ class FrameReader:
         frame = self._frame
         if frame is None or frame.lease is not None or not self._needs_lease:
             return 0
-        return self._size
+        return self._frame_size
 
     def set_lease(self, lease: Lease) -> None:
         """Set the lease for the frame that is being received."""
@@ -176,7 +176,7 @@ class FrameReader:
         """Release the buffers, once the connection is closed and none of its requests is in
         progress."""
         self.abandon()
-        self._forget_login()
+        self._release_login_bytes()
 
     def buffer(self) -> memoryview:
         """Returns the buffer for the next bytes; it is never empty."""
@@ -184,15 +184,19 @@ class FrameReader:
         if frame is None:
             if self._is_unauthenticated:
                 return self._scratch.login_buffer
-            return self._scratch.short_buffer if self._scratch.is_short else self._scratch.buffer
-        if self._filled == len(frame):
-            larger = LargeFrame(min(len(frame) * GROWTH, self._size))
-            larger[: self._filled] = frame
+            return (
+                self._scratch.short_buffer
+                if self._scratch.is_low_on_memory
+                else self._scratch.buffer
+            )
+        if self._filled_bytes == len(frame):
+            larger = LargeFrame(min(len(frame) * GROWTH_FACTOR, self._frame_size))
+            larger[: self._filled_bytes] = frame
             larger.lease = frame.lease
             self._frame = frame = larger
             if frame.lease is None:
                 self._count_unleased(len(frame))
-        return memoryview(frame)[self._filled :]
+        return memoryview(frame)[self._filled_bytes :]
 
     def on_received(self, count: int) -> list[bytearray]:
         """Process `count` bytes that were written to the buffer. Returns the frames that are now
@@ -203,9 +207,9 @@ class FrameReader:
         """
         frame = self._frame
         if frame is None:
-            return self._cut(count)
-        self._filled += count
-        if self._filled < self._size:
+            return self._split_frames(count)
+        self._filled_bytes += count
+        if self._filled_bytes < self._frame_size:
             return []
         self._frame = None
         self._count_unleased(0)
@@ -214,13 +218,13 @@ class FrameReader:
             self._scratch.unauthenticated_bytes += len(frame)
         return [frame]
 
-    def _cut(self, count: int) -> list[bytearray]:
+    def _split_frames(self, count: int) -> list[bytearray]:
         """Split the contents of the scratch buffer. An incomplete frame is kept for the next
         call."""
         data: memoryview = self._scratch.buffer[:count]
-        if self._size_bytes:
-            data = memoryview(self._size_bytes + bytes(data))
-            self._size_bytes = b""
+        if self._partial_size_field:
+            data = memoryview(self._partial_size_field + bytes(data))
+            self._partial_size_field = b""
             count = len(data)
         frames: list[bytearray] = []
         position = 0
@@ -231,25 +235,27 @@ class FrameReader:
             position += _SIZE.size
             end = position + size
             if end > count:
-                self._begin(size, data[position:])
+                self._begin_frame(size, data[position:])
                 return frames
             frames.append(bytearray(data[position:end]))
             position = end
-        self._size_bytes = bytes(data[position:])
+        self._partial_size_field = bytes(data[position:])
         return frames
 
-    def _begin(self, size: int, head: memoryview) -> None:
-        is_short = self._scratch.is_short
-        self._needs_lease = not self._is_unauthenticated and (is_short or size > FIRST_BUFFER_BYTES)
-        first_bytes = min(FIRST_BUFFER_BYTES, self.frame_bytes_max // FIRST_SHARE)
-        capacity = min(size, max(1, len(head), 0 if is_short else first_bytes))
+    def _begin_frame(self, size: int, head: memoryview) -> None:
+        is_low_on_memory = self._scratch.is_low_on_memory
+        self._needs_lease = not self._is_unauthenticated and (
+            is_low_on_memory or size > FIRST_BUFFER_BYTES
+        )
+        first_bytes = min(FIRST_BUFFER_BYTES, self.frame_bytes_max // FIRST_BUFFER_DIVISOR)
+        capacity = min(size, max(1, len(head), 0 if is_low_on_memory else first_bytes))
         self._frame = LargeFrame(capacity)
         self._count_unleased(capacity)
         self._frame[: len(head)] = head
-        self._size = size
-        self._filled = len(head)
+        self._frame_size = size
+        self._filled_bytes = len(head)
 
-    def _forget_login(self) -> None:
+    def _release_login_bytes(self) -> None:
         self._scratch.unauthenticated_bytes -= self._login_bytes
         self._login_bytes = 0
 

@@ -45,15 +45,15 @@ class PauseReason(IntEnum):
 class Intake:
     """The requests of one connection that are not handled yet."""
 
-    __slots__ = ("at_eof", "backlog", "changes", "changing", "reasons")
+    __slots__ = ("at_eof", "backlog", "change_api_key", "changes_in_flight", "pause_reasons")
 
     def __init__(self) -> None:
         self.backlog: deque[bytearray] = deque()
-        self.reasons: set[PauseReason] = set()
+        self.pause_reasons: set[PauseReason] = set()
         """The reasons that stay in effect until they are explicitly removed."""
-        self.changes = 0
+        self.changes_in_flight = 0
         """The number of changes (`Api.is_change`) and long requests in progress."""
-        self.changing = 0
+        self.change_api_key = 0
         """Their common API key, or EXCLUSIVE."""
         self.at_eof = False
         """The client has closed its side."""
@@ -68,8 +68,8 @@ class Intake:
         return (
             in_flight < REQUESTS_IN_FLIGHT_MAX
             and unsent_bytes < UNSENT_BYTES_MAX
-            and PauseReason.THROTTLED not in self.reasons
-            and not (self.changes and self._must_wait())
+            and PauseReason.THROTTLED not in self.pause_reasons
+            and not (self.changes_in_flight and self._must_wait())
         )
 
     def _must_wait(self) -> bool:
@@ -77,7 +77,7 @@ class Intake:
         client has closed its side, because asyncio will soon close the connection."""
         if self.at_eof or not self.backlog:
             return False
-        return int.from_bytes(self.backlog[0][:2]) != self.changing
+        return int.from_bytes(self.backlog[0][:2]) != self.change_api_key
 
     def pause(self, *, has_capacity: bool) -> PauseReason | None:
         """Return why reading should pause, or None if it need not. `has_capacity` is the result of
@@ -86,8 +86,8 @@ class Intake:
         Pausing costs two system calls. A client that sends one request at a time sends nothing more
         until it has the response, and needs no pause.
         """
-        if self.reasons:
-            return min(self.reasons)
+        if self.pause_reasons:
+            return min(self.pause_reasons)
         if not has_capacity:
             return PauseReason.FULL
         return PauseReason.BEHIND if len(self.backlog) > 1 else None

@@ -74,16 +74,16 @@ class Listeners:
         self._unauthenticated_brokers = UnauthenticatedConnections(UNAUTHENTICATED_MAX)
         """A separate budget for the listener that only brokers use, so that clients cannot displace
         them."""
-        self._queued: QueuedRequests | None = None
+        self._request_limits: QueuedRequests | None = None
         self._sockets: dict[str, list[descriptors.ListeningSocket]] = {}
         self._servers: list[asyncio.Server] = []
         self._renewals: list[asyncio.Task[None]] = []
         self._connections: dict[Connection, None] = {}
-        self._by_host: Counter[str] = Counter()
-        self._empty = asyncio.Event()
-        self._sweep: asyncio.TimerHandle | None = None
-        self._closed = RateLimitedLogger(log)
-        self._refused = 0
+        self._connections_by_host: Counter[str] = Counter()
+        self._all_closed = asyncio.Event()
+        self._sweep_timer: asyncio.TimerHandle | None = None
+        self._close_log = RateLimitedLogger(log)
+        self._refused_count = 0
         """Connections refused since the last log line."""
         self._refusal_logged_s = float("-inf")
 
@@ -110,7 +110,7 @@ class Listeners:
     @property
     def ports(self) -> dict[str, int]:
         """Ports of the open listeners, by name."""
-        return {name: made[0].getsockname()[1] for name, made in self._sockets.items()}
+        return {name: sockets[0].getsockname()[1] for name, sockets in self._sockets.items()}
 
     @property
     def count(self) -> int:
@@ -144,8 +144,10 @@ class Listeners:
         """
         loop = asyncio.get_running_loop()
         config = self._config
-        queued = QueuedRequests(config.queued_max_requests, config.queued_max_request_bytes, loop)
-        self._queued = queued
+        request_limits = QueuedRequests(
+            config.queued_max_requests, config.queued_max_request_bytes, loop
+        )
+        self._request_limits = request_limits
         scheduler = ConnectionScheduler(loop)
         backlog = config.socket_listen_backlog_size
         for name, sockets in self._sockets.items():
@@ -156,11 +158,11 @@ class Listeners:
             if setup.renewal is not None:
                 self._renewals.append(asyncio.create_task(setup.renewal, name=f"tls {name}"))
             login_scheduler = ConnectionScheduler(loop)
-            make = partial(
-                self._connection,
+            create_connection = partial(
+                self._create_connection,
                 dispatcher,
                 name,
-                queued,
+                request_limits,
                 scheduler,
                 login_scheduler,
                 setup.identify,
@@ -168,7 +170,9 @@ class Listeners:
             port = sockets[0].getsockname()[1]
             context = setup.context
             protocol = (
-                make if context is None else partial(_with_tls, make, context, login_scheduler)
+                create_connection
+                if context is None
+                else partial(_with_tls, create_connection, context, login_scheduler)
             )
             for socket in sockets:
                 self._servers.append(await descriptors.accept(protocol, socket, backlog))
@@ -178,9 +182,9 @@ class Listeners:
     async def stop(self, timeout_ms: int) -> None:
         """Stop accepting connections and requests, send the responses of those being handled, and
         close. After `timeout_ms`, connections are closed anyway. May be called at any time."""
-        if self._sweep is not None:
-            self._sweep.cancel()
-            self._sweep = None
+        if self._sweep_timer is not None:
+            self._sweep_timer.cancel()
+            self._sweep_timer = None
         for server in self._servers:
             server.close()
         for connection in list(self._connections):
@@ -188,8 +192,8 @@ class Listeners:
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
                 while self._connections:
-                    self._empty.clear()
-                    await self._empty.wait()
+                    self._all_closed.clear()
+                    await self._all_closed.wait()
         except TimeoutError:
             log.warning("connections aborted", count=len(self._connections))
             for connection in list(self._connections):
@@ -205,74 +209,74 @@ class Listeners:
     def unauthenticated(self, connection: Connection) -> UnauthenticatedConnections:
         return (
             self._unauthenticated_brokers
-            if self._is_brokers(connection)
+            if self._is_inter_broker(connection)
             else self._unauthenticated_clients
         )
 
     def admit(self, connection: Connection, host: str) -> str | None:
         limits = self._config.dynamic
-        most = limits.max_connections_per_ip
+        per_ip_max = limits.max_connections_per_ip
         if limits.max_connections_per_ip_overrides:
-            most = limits.max_connections_per_ip_overrides.get(host, most)
-        if self._by_host[host] >= most:
+            per_ip_max = limits.max_connections_per_ip_overrides.get(host, per_ip_max)
+        if self._connections_by_host[host] >= per_ip_max:
             return (
-                f"too many connections from {host}: {self._by_host[host]} are already open "
-                "(max.connections.per.ip)"
+                f"too many connections from {host}: {self._connections_by_host[host]} are already "
+                "open (max.connections.per.ip)"
             )
         count = len(self._connections)
-        is_full = count >= limits.max_connections and not self._is_brokers(connection)
+        is_full = count >= limits.max_connections and not self._is_inter_broker(connection)
         if is_full and not self._unauthenticated_clients.close_one():
             return f"too many connections: {count} are already open (max.connections)"
         self._connections[connection] = None
-        self._by_host[host] += 1
+        self._connections_by_host[host] += 1
         BROKER_CONNECTIONS.labels(connection.listener).inc()
         return None
 
     def throttle(self, connection: Connection, host: str) -> tuple[int, bool]:
         now_ms = int(asyncio.get_running_loop().time() * 1_000)
-        if wait_ms := self._quotas.refused_ms(host, now_ms):
+        if wait_ms := self._quotas.ip_throttle_ms(host, now_ms):
             BROKER_CONNECTIONS_REFUSED.labels("throttled").inc()
             return wait_ms, True
-        if self._is_brokers(connection):
+        if self._is_inter_broker(connection):
             return 0, False  # max.connection.creation.rate does not apply to brokers.
         rate_max = self._config.dynamic.max_connection_creation_rate
         return self._quotas.wait_ms(now_ms, rate_max), False
 
-    def _is_brokers(self, connection: Connection) -> bool:
+    def _is_inter_broker(self, connection: Connection) -> bool:
         """Whether the connection came through the listener that only brokers use."""
         config = self._config
-        own = config.inter_broker_listener_name
-        return len(config.listeners) > 1 and connection.listener == own
+        inter_broker_listener = config.inter_broker_listener_name
+        return len(config.listeners) > 1 and connection.listener == inter_broker_listener
 
     def on_connection_closed(self, connection: Connection, host: str) -> None:
         self._connections.pop(connection, None)
         if not self._connections:
-            self._empty.set()
-        self._by_host[host] -= 1
-        if not self._by_host[host]:
-            del self._by_host[host]
+            self._all_closed.set()
+        self._connections_by_host[host] -= 1
+        if not self._connections_by_host[host]:
+            del self._connections_by_host[host]
         BROKER_CONNECTIONS.labels(connection.listener).dec()
 
     def log_fault(self, client: Client, fault: ConnectionFault) -> None:
         BROKER_CONNECTIONS_REFUSED.labels(fault.reason).inc()
         fields = {"peer": client, "listener": client.listener, "reason": fault}
         if fault.reason not in ("limit", "tls"):
-            self._closed.warning("connection closed", **fields, api=fault.api)
+            self._close_log.warning("connection closed", **fields, api=fault.api)
             return
-        self._refused += 1
+        self._refused_count += 1
         now_s = asyncio.get_running_loop().time()
         if now_s - self._refusal_logged_s >= REFUSAL_LOG_INTERVAL_MS / 1_000:
-            log.warning("connections refused", **fields, count=self._refused)
-            self._refused = 0
+            log.warning("connections refused", **fields, count=self._refused_count)
+            self._refused_count = 0
             self._refusal_logged_s = now_s
 
     # Internals.
 
-    def _connection(
+    def _create_connection(
         self,
         dispatcher: Dispatcher,
         listener: str,
-        queued: QueuedRequests,
+        request_limits: QueuedRequests,
         scheduler: ConnectionScheduler,
         login_scheduler: ConnectionScheduler,
         identify: Identify | None,
@@ -280,7 +284,15 @@ class Listeners:
         reader = FrameReader(self._scratch, self._config.socket_request_max_bytes)
         loop = asyncio.get_running_loop()
         return Connection(
-            self, dispatcher, listener, reader, queued, scheduler, login_scheduler, loop, identify
+            self,
+            dispatcher,
+            listener,
+            reader,
+            request_limits,
+            scheduler,
+            login_scheduler,
+            loop,
+            identify,
         )
 
     def _sweep_later(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -288,35 +300,37 @@ class Listeners:
         interval_ms = max(10, min(SWEEP_INTERVAL_MS_MAX, max_idle_ms // 4))
         if max_idle_ms < 0:
             interval_ms = SWEEP_INTERVAL_MS_MAX
-        self._sweep = loop.call_later(interval_ms / 1_000, self._close_idle_connections, loop)
+        self._sweep_timer = loop.call_later(interval_ms / 1_000, self._close_idle_connections, loop)
 
     def _close_idle_connections(self, loop: asyncio.AbstractEventLoop) -> None:
         """Close connections that have not sent a complete request for too long."""
-        if self._sweep is not None and loop.time() - self._sweep.when() > 1:
+        if self._sweep_timer is not None and loop.time() - self._sweep_timer.when() > 1:
             self._sweep_later(loop)  # This process was paused: first read what clients have sent.
             return
         max_idle_ms = self._config.connections_max_idle_ms
         idle_since_s = loop.time() - max_idle_ms / 1_000 if max_idle_ms >= 0 else -math.inf
         linger_since_s = loop.time() - LINGER_MS_MAX / 1_000
-        short = self._queued is not None and self._queued.is_short_of_memory
-        given_up = 0
+        is_short_of_memory = (
+            self._request_limits is not None and self._request_limits.is_short_of_memory
+        )
+        aborted_count = 0
         for connection in list(self._connections):
-            if short and connection.is_slow_to_send(loop.time()):
-                given_up += 1
+            if is_short_of_memory and connection.is_slow_to_send(loop.time()):
+                aborted_count += 1
                 connection.abort()
             if connection.is_unauthenticated(loop.time() - AUTHENTICATE_S_MAX):
                 connection.abort()
             since_s = linger_since_s if connection.is_ending else idle_since_s
-            if connection.active_s <= since_s and (connection.is_ending or connection.is_idle):
+            if connection.last_active_s <= since_s and (connection.is_ending or connection.is_idle):
                 log.debug("idle connection closed", listener=connection.listener)
                 connection.abort()
         if descriptors.is_running_low():
             self._close_to_free_descriptors(loop.time())
-        if given_up:
+        if aborted_count:
             log.warning(
                 "slow requests aborted",
                 reason="other requests are waiting for memory",
-                count=given_up,
+                count=aborted_count,
             )
         self._sweep_later(loop)
 
@@ -324,14 +338,20 @@ class Listeners:
         """Close the longest-idle connections, to free descriptors for other clients and new
         partitions. Their clients reconnect when they have a request."""
         idle = (connection for connection in self._connections if connection.is_idle)
-        late = nsmallest(CLOSED_PER_SWEEP_MAX, idle, key=lambda connection: connection.active_s)
-        closed = [connection for connection in late if connection.active_s <= now_s - IDLE_S_MIN]
-        for connection in closed:
+        longest_idle = nsmallest(
+            CLOSED_PER_SWEEP_MAX, idle, key=lambda connection: connection.last_active_s
+        )
+        to_close = [
+            connection
+            for connection in longest_idle
+            if connection.last_active_s <= now_s - IDLE_S_MIN
+        ]
+        for connection in to_close:
             connection.abort()
-        if closed:
-            self._closed.warning(
+        if to_close:
+            self._close_log.warning(
                 f"idle connections closed: too many open files. {RAISE_LIMIT_ADVICE}",
-                count=len(closed),
+                count=len(to_close),
             )
 
     def _close_sockets(self) -> None:
@@ -342,9 +362,11 @@ class Listeners:
 
 
 def _with_tls(
-    make: Callable[[], Connection], context: ssl.SSLContext, scheduler: ConnectionScheduler
+    create_connection: Callable[[], Connection],
+    context: ssl.SSLContext,
+    scheduler: ConnectionScheduler,
 ) -> asyncio.BaseProtocol:
-    connection = make()
+    connection = create_connection()
     return TlsServerProtocol(
         connection,
         context,

@@ -28,7 +28,7 @@ FLUSH_BYTES_MAX = 4 * 1024 * 1024
 """The most that is sent in one iteration of the event loop. Otherwise a fast client with a large
 response would block others."""
 
-WAITING_BYTES = 4 * 1024
+FULL_SOCKET_WRITE_BYTES = 4 * 1024
 """Bytes of a file that are passed to the transport when the socket is full."""
 
 
@@ -64,10 +64,10 @@ class Outbox:
             OSError: A file cannot be read, or the connection is closed. The rest cannot be sent.
         """
         buffers = self._buffers
-        rest_bytes = self.waiting_bytes - FLUSH_BYTES_MAX
-        while buffers and not self.is_blocked and self.waiting_bytes > rest_bytes:
+        stop_at_bytes = self.waiting_bytes - FLUSH_BYTES_MAX
+        while buffers and not self.is_blocked and self.waiting_bytes > stop_at_bytes:
             if self.waiting_bytes <= JOINED_BYTES_MAX:
-                piece: Buffer = _joined(buffers)
+                piece: Buffer = _join(buffers)
                 buffers.clear()
             else:
                 piece = self._next_piece()
@@ -83,33 +83,33 @@ class Outbox:
         buffers = self._buffers
         first = buffers.popleft()
         if isinstance(first, FileSlice):
-            return self._next_of_file(first)
+            return self._next_file_piece(first)
         if len(first) > PIECE_BYTES_MAX:
             view = memoryview(first)
             buffers.appendleft(view[PIECE_BYTES_MAX:])
             return view[:PIECE_BYTES_MAX]
-        joined: list[Outgoing] = [first]
+        small_buffers: list[Outgoing] = [first]
         size = len(first)
         while buffers and size + len(buffers[0]) <= JOINED_BYTES_MAX:
-            following = buffers.popleft()
-            size += len(following)
-            joined.append(following)
-        return first if len(joined) == 1 else _joined(joined)
+            next_buffer = buffers.popleft()
+            size += len(next_buffer)
+            small_buffers.append(next_buffer)
+        return first if len(small_buffers) == 1 else _join(small_buffers)
 
-    def _next_of_file(self, first: FileSlice) -> bytes:
+    def _next_file_piece(self, first: FileSlice) -> bytes:
         """Send as much of the file as the socket accepts. Returns bytes for the transport, if the
         socket is full."""
         size = PIECE_BYTES_MAX
         if self.socket is not None:
             self.waiting_bytes -= first.send(self.socket)
-            size = WAITING_BYTES
+            size = FULL_SOCKET_WRITE_BYTES
         piece = first.read(size) if len(first) else b""
         if len(first):
             self._buffers.appendleft(first)
         return piece
 
 
-def _joined(buffers: Iterable[Outgoing]) -> bytes:
+def _join(buffers: Iterable[Outgoing]) -> bytes:
     return b"".join(
         [bytes(buffer) if isinstance(buffer, FileSlice) else buffer for buffer in buffers]
     )

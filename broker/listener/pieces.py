@@ -19,25 +19,29 @@ PIECE_BYTES_MAX = 128_000
 also the most characters of group ids and transactional ids in one piece, because finding a
 coordinator takes time per character."""
 
-_NAMES = ("group_id", "name", "topic_name", "topic_id")
+_KEY_FIELDS = ("group_id", "name", "topic_name", "topic_id")
 """The fields that say which group or topic an element is about."""
 
 
 # Any: the class of a message depends on the API.
-def pieces(results: Results, request: Any, one_by_one: bool = False) -> Iterator[Any]:
+def split_request(results: Results, request: Any, one_by_one: bool = False) -> Iterator[Any]:
     """Split a request into at least one piece.
 
     Args:
         one_by_one: Put no two elements of the outermost array into the same piece.
     """
     elements = getattr(request, results.elements)
-    distinct = {_identity(element): element for element in elements or ()}
-    if not distinct:
+    distinct_elements = {_identity(element): element for element in elements or ()}
+    if not distinct_elements:
         yield request
         return
-    parts = ([element] for element in distinct.values()) if one_by_one else [[*distinct.values()]]
+    parts = (
+        ([element] for element in distinct_elements.values())
+        if one_by_one
+        else [[*distinct_elements.values()]]
+    )
     for part in parts:
-        yield from _divided(replace(request, **{results.elements: part}), results)
+        yield from _split_message(replace(request, **{results.elements: part}), results)
 
 
 def without_repetitions(results: Results, message: Any) -> Any:
@@ -51,25 +55,32 @@ def without_repetitions(results: Results, message: Any) -> Any:
         return replace(message, **{results.elements: collisions.distinct(elements)})
     merged: dict[tuple[object, ...], Any] = {}
     for element in elements:
-        name = tuple(getattr(element, field, None) for field in _NAMES)
-        own = getattr(element, inner.elements)
-        known = getattr(merged[name], inner.elements) if name in merged else None
-        if known is None or own is None:  # Null requests everything, and the later element wins.
+        name = tuple(getattr(element, field, None) for field in _KEY_FIELDS)
+        inner_elements = getattr(element, inner.elements)
+        merged_elements = getattr(merged[name], inner.elements) if name in merged else None
+        if (
+            merged_elements is None or inner_elements is None
+        ):  # Null requests everything, and the later element wins.
             merged[name] = element
         else:
-            known.extend(own)
-    distinct = [without_repetitions(inner, element) for element in merged.values()]
-    return replace(message, **{results.elements: distinct})
+            merged_elements.extend(inner_elements)
+    distinct_elements = [without_repetitions(inner, element) for element in merged.values()]
+    return replace(message, **{results.elements: distinct_elements})
 
 
-def join_results(results: Results, response: Any, more: Any) -> None:
+def join_results(results: Results, response: Any, next_response: Any) -> None:
     """Add the results of the next piece to `response`."""
     entries = getattr(response, results.results)
-    new = getattr(more, results.results)
+    new_entries = getattr(next_response, results.results)
     inner = results.inner
-    if inner and entries and new and is_same(entries[-1], new[0], inner.results):
-        join_results(inner, entries[-1], new.pop(0))
-    entries.extend(new)
+    if (
+        inner
+        and entries
+        and new_entries
+        and is_same_resource(entries[-1], new_entries[0], inner.results)
+    ):
+        join_results(inner, entries[-1], new_entries.pop(0))
+    entries.extend(new_entries)
 
 
 def _identity(element: Any) -> object:
@@ -78,20 +89,20 @@ def _identity(element: Any) -> object:
     return element if isinstance(element, str) else getattr(element, "group_id", id(element))
 
 
-def _divided(message: Any, results: Results) -> Iterator[Any]:
+def _split_message(message: Any, results: Results) -> Iterator[Any]:
     """Copies of a message, each with a part of its elements."""
     elements = getattr(message, results.elements)
     part: list[Any] = []
     size = 0
     for element in elements or ():
-        for piece in _divided(element, results.inner) if results.inner else (element,):
-            more = _weight(piece) + _size(piece, results.inner)
-            if part and size + more > PIECE_ELEMENTS_MAX:
+        for piece in _split_message(element, results.inner) if results.inner else (element,):
+            weight = _weight(piece) + _element_count(piece, results.inner)
+            if part and size + weight > PIECE_ELEMENTS_MAX:
                 yield replace(message, **{results.elements: part})
                 part = []
                 size = 0
             part.append(piece)
-            size += more
+            size += weight
     yield replace(message, **{results.elements: part or elements})
 
 
@@ -102,16 +113,18 @@ def _weight(element: Any) -> int:
     return 1 + characters * PIECE_ELEMENTS_MAX // PIECE_BYTES_MAX
 
 
-def _size(message: Any, results: Results | None) -> int:
+def _element_count(message: Any, results: Results | None) -> int:
     """The number of elements in a message."""
     if results is None:
         return 0
     elements = getattr(message, results.elements) or ()
     inner = results.inner
-    return len(elements) + (sum(_size(element, inner) for element in elements) if inner else 0)
+    return len(elements) + (
+        sum(_element_count(element, inner) for element in elements) if inner else 0
+    )
 
 
-def is_same(one: Any, other: Any, except_for: str) -> bool:
+def is_same_resource(first: Any, second: Any, ignored_field: str) -> bool:
     """Whether both results belong to the same topic or group, which was split across pieces."""
-    names = (field.name for field in fields(one) if field.name != except_for)
-    return all(getattr(one, name) == getattr(other, name) for name in names)
+    names = (field.name for field in fields(first) if field.name != ignored_field)
+    return all(getattr(first, name) == getattr(second, name) for name in names)

@@ -40,9 +40,9 @@ class QueuedRequests:
         self._requests_max = requests_max
         self._bytes_max = bytes_max
         self._loop = loop
-        self._requests = 0
-        self._paused: list[Callable[[], None]] = []
-        self._taken_bytes = 0
+        self._request_count = 0
+        self._resume_callbacks: list[Callable[[], None]] = []
+        self._leased_bytes = 0
         self._waiting: deque[tuple[int, Callable[[Lease], None]]] = deque()
         """Requests that wait for memory: size, callback."""
 
@@ -51,32 +51,32 @@ class QueuedRequests:
         """Whether a request waits for memory."""
         return bool(self._waiting)
 
-    def add(self, more: int) -> None:
-        """Add `more`, which may be negative, to the number of requests that wait to be handled."""
-        self._requests += more
-        if more < 0 and self._requests < self._requests_max:
-            paused = self._paused
-            self._paused = []
-            for resume in paused:
+    def add(self, delta: int) -> None:
+        """Add `delta`, which may be negative, to the number of requests that wait to be handled."""
+        self._request_count += delta
+        if delta < 0 and self._request_count < self._requests_max:
+            callbacks = self._resume_callbacks
+            self._resume_callbacks = []
+            for resume in callbacks:
                 self._loop.call_soon(resume)
 
     def pause_if_full(self, resume: Callable[[], None]) -> bool:
         """Returns whether too many requests are waiting. If so, `resume` is called once there are
         fewer."""
-        if self._requests < self._requests_max:
+        if self._request_count < self._requests_max:
             return False
-        self._paused.append(resume)
+        self._resume_callbacks.append(resume)
         return True
 
-    def lease(self, size_bytes: int, granted: Callable[[Lease], None]) -> None:
-        """Reserve memory for a request. `granted` is called once it is available, which may be
+    def lease(self, size_bytes: int, on_granted: Callable[[Lease], None]) -> None:
+        """Reserve memory for a request. `on_granted` is called once it is available, which may be
         during this call."""
-        self._waiting.append((size_bytes, granted))
+        self._waiting.append((size_bytes, on_granted))
         self._grant()
 
-    def cancel_lease(self, granted: Callable[[Lease], None]) -> None:
+    def cancel_lease(self, on_granted: Callable[[Lease], None]) -> None:
         """Cancel a call of `lease`: the request no longer waits for memory."""
-        self._waiting = deque(waiter for waiter in self._waiting if waiter[1] != granted)
+        self._waiting = deque(waiter for waiter in self._waiting if waiter[1] != on_granted)
         self._grant()
 
     def release(self, size_bytes: int) -> None:
@@ -85,20 +85,22 @@ class QueuedRequests:
             self._loop.call_soon_threadsafe(self._on_released, size_bytes)
 
     def _on_released(self, size_bytes: int) -> None:
-        self._taken_bytes -= size_bytes
+        self._leased_bytes -= size_bytes
         self._grant()
 
     def _grant(self) -> None:
         while self._waiting and self._has_capacity(self._waiting[0][0]):
-            size_bytes, granted = self._waiting.popleft()
-            self._taken_bytes += size_bytes
-            granted(Lease(self, size_bytes))
+            size_bytes, on_granted = self._waiting.popleft()
+            self._leased_bytes += size_bytes
+            on_granted(Lease(self, size_bytes))
 
     def _has_capacity(self, size_bytes: int) -> bool:
         """Whether there is enough memory for a request of this size. A single request is always
         accepted."""
-        taken_bytes = self._taken_bytes
-        return self._bytes_max < 0 or not taken_bytes or taken_bytes + size_bytes <= self._bytes_max
+        leased_bytes = self._leased_bytes
+        return (
+            self._bytes_max < 0 or not leased_bytes or leased_bytes + size_bytes <= self._bytes_max
+        )
 
 
 def receive_s_max(size_bytes: int) -> float:

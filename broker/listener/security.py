@@ -48,21 +48,21 @@ class SecuritySetup:
         identify = None
         renewal = None
         if (config := security.tls) is not None:
-            own = await asyncio.to_thread(certificates.of, config)
-            context = await asyncio.to_thread(own.server_context)
+            listener_certificates = await asyncio.to_thread(certificates.of, config)
+            context = await asyncio.to_thread(listener_certificates.server_context)
             try:
                 rules = PrincipalRules(config.principal_rules, config.super_users)
             except ValueError as error:
                 raise StartError(f"ssl.principal.mapping.rules {error}.") from None
-            identify = partial(_by_certificate, rules)
-            renewal = own.keep_renewing()
+            identify = partial(_identify_by_certificate, rules)
+            renewal = listener_certificates.keep_renewing()
         if security.sasl is not None:
             authenticator = Authenticator(security, clock, users, cluster_id)
-            identify = partial(_by_sasl, authenticator, security.sasl)
+            identify = partial(_identify_by_sasl, authenticator, security.sasl)
         return SecuritySetup(context, identify, renewal)
 
 
-def _by_certificate(
+def _identify_by_certificate(
     rules: PrincipalRules, client: Client, _: FrameReader, session: ssl.SSLObject | None
 ) -> None:
     from cryptography import x509
@@ -76,7 +76,7 @@ def _by_certificate(
             raise ConnectionFault("unauthenticated", "-", error.message) from None
 
 
-def _by_sasl(
+def _identify_by_sasl(
     authenticator: Authenticator,
     sasl: SaslConfig,
     client: Client,
@@ -85,11 +85,11 @@ def _by_sasl(
 ) -> None:
     """Begin SASL authentication. Until it is complete, requests must be small."""
     authentication = Authentication(authenticator, sasl)
-    whole_bytes_max = reader.frame_bytes_max
-    reader.set_limits(min(sasl.request_bytes_max, whole_bytes_max), is_unauthenticated=True)
+    authenticated_bytes_max = reader.frame_bytes_max
+    reader.set_limits(min(sasl.request_bytes_max, authenticated_bytes_max), is_unauthenticated=True)
 
     def on_authenticated() -> None:
-        reader.set_limits(whole_bytes_max, is_unauthenticated=False)
+        reader.set_limits(authenticated_bytes_max, is_unauthenticated=False)
         client.on_authenticated(authentication.principal)
 
     authentication.on_authenticated = on_authenticated

@@ -25,10 +25,10 @@ from klamm.metadata.quotas import (
 from klamm.protocol.api import ApiKey
 from klamm.telemetry.metrics import BROKER_THROTTLED
 
-NAMED_MAX = 100
+LABELED_CLIENTS_MAX = 100
 """How many clients get their own metrics. The others are counted together."""
 
-OTHERS = Client("", "(others)")
+OTHER_CLIENTS = Client("", "(others)")
 
 
 @dataclass(slots=True, eq=False)
@@ -50,7 +50,7 @@ class Throttle:
     def __init__(self, services: BrokerServices) -> None:
         self._quotas = services.quotas
         self._clock = services.clock
-        self._named: set[Client] = set()
+        self._labeled_clients: set[Client] = set()
 
     # Any: the request's class depends on the API.
     def begin(self, context: RequestContext, request: Any, size_bytes: int) -> Charge | None:
@@ -73,26 +73,29 @@ class Throttle:
         client = charge.client
         now_ms = self._clock.monotonic_ms()
         handler_key = CONSUMER_BYTE_RATE if charge.api is ApiKey.FETCH else CONTROLLER_MUTATION_RATE
-        waits = {
+        wait_ms_by_quota = {
             PRODUCER_BYTE_RATE: charge.produce_wait_ms,
             handler_key: getattr(response, "throttle_time_ms", 0),  # Set by the handler.
         }
         if response is not None:
             percent = 100 * charge.busy_s
-            waits[REQUEST_PERCENTAGE] = self._quotas.record(
+            wait_ms_by_quota[REQUEST_PERCENTAGE] = self._quotas.record(
                 REQUEST_PERCENTAGE, client, percent, now_ms
             )
-        key = max(waits, key=waits.__getitem__)
-        wait_ms = waits[key]
+        key = max(wait_ms_by_quota, key=wait_ms_by_quota.__getitem__)
+        wait_ms = wait_ms_by_quota[key]
         if not wait_ms:
             return response, 0
-        self._count(key, client, wait_ms)
+        self._record_metric(key, client, wait_ms)
         return _with_throttle_time(response, wait_ms), wait_ms
 
-    def _count(self, key: str, client: Client, wait_ms: int) -> None:
-        if client not in self._named and len(self._named) >= NAMED_MAX:
-            client = OTHERS
-        self._named.add(client)
+    def _record_metric(self, key: str, client: Client, wait_ms: int) -> None:
+        if (
+            client not in self._labeled_clients
+            and len(self._labeled_clients) >= LABELED_CLIENTS_MAX
+        ):
+            client = OTHER_CLIENTS
+        self._labeled_clients.add(client)
         BROKER_THROTTLED.labels(key, *client).inc(wait_ms / 1_000)
 
 

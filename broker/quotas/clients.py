@@ -44,14 +44,14 @@ class ClientQuotas:
 
     def limits(self, client: Client) -> Mapping[str, Limit]:
         """Returns the limits of a client by quota; empty if it has none."""
-        found = self._limits.get(client)
-        if found is None:
+        limits = self._limits.get(client)
+        if limits is None:
             if len(self._limits) >= CLIENTS_MAX:
                 self._limits.clear()
-            looked_up = ((key, limit_of(self._quotas, key, client)) for key in CLIENT_QUOTAS)
-            found = {key: limit for key, limit in looked_up if limit is not None}
-            self._limits[client] = found
-        return found
+            candidates = ((key, limit_of(self._quotas, key, client)) for key in CLIENT_QUOTAS)
+            limits = {key: limit for key, limit in candidates if limit is not None}
+            self._limits[client] = limits
+        return limits
 
     def record(self, key: str, client: Client, amount: float, now_ms: int) -> int:
         """Add to a client's usage of a quota. Returns how long the client now has to wait, in
@@ -59,7 +59,7 @@ class ClientQuotas:
         limit = self.limits(client).get(key)
         if limit is None:
             return 0
-        rate = self._rates.of((key, limit.shared_by), now_ms)
+        rate = self._rates.get_or_create((key, limit.shared_by), now_ms)
         rate.record(amount, now_ms)
         wait_ms = rate.wait_ms(limit.value, now_ms)
         if key == REQUEST_PERCENTAGE:  # Do not block a client for long after one expensive request.
@@ -73,5 +73,8 @@ class ClientQuotas:
         if limit is None:
             return inf
         return max(
-            1.0, self._rates.of((key, limit.shared_by), now_ms).remaining(limit.value, now_ms)
+            1.0,
+            self._rates.get_or_create((key, limit.shared_by), now_ms).remaining(
+                limit.value, now_ms
+            ),
         )

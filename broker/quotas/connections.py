@@ -17,7 +17,7 @@ from klamm.metadata.quotas import CONNECTION_CREATION_RATE, DEFAULT, IP
 class ConnectionQuotas:
     def __init__(self, windows: Windows | None = None) -> None:
         self._windows = windows or Windows()
-        self._all = Rate(self._windows)
+        self._broker_rate = Rate(self._windows)
         self._limits: Mapping[str, float] = {}
         """Limits by IP address."""
         self._rates: Rates[str] = Rates(self._windows)
@@ -31,7 +31,7 @@ class ConnectionQuotas:
                 if kind == IP and CONNECTION_CREATION_RATE in quotas
             }
 
-    def refused_ms(self, host: str, now_ms: int) -> int:
+    def ip_throttle_ms(self, host: str, now_ms: int) -> int:
         """Count a new connection from an address. Returns 0, or for how many ms the address is over
         its limit, in which case the connection is not counted."""
         if not self._limits:
@@ -40,8 +40,8 @@ class ConnectionQuotas:
         limit = self._limits.get(address, self._limits.get(DEFAULT))
         if limit is None:
             return 0
-        rate = self._rates.of(address, now_ms)
-        wait_ms = min(rate.wait_ms(limit, now_ms, 1), self._longest_ms)
+        rate = self._rates.get_or_create(address, now_ms)
+        wait_ms = min(rate.wait_ms(limit, now_ms, 1), self._wait_ms_max)
         if not wait_ms:
             rate.record(1, now_ms)
         return wait_ms
@@ -52,9 +52,9 @@ class ConnectionQuotas:
         Args:
             rate_max: New connections per second from all clients together.
         """
-        self._all.record(1, now_ms)
-        return min(self._all.wait_ms(rate_max, now_ms), self._longest_ms)
+        self._broker_rate.record(1, now_ms)
+        return min(self._broker_rate.wait_ms(rate_max, now_ms), self._wait_ms_max)
 
     @property
-    def _longest_ms(self) -> int:
-        return self._windows.number * self._windows.size_ms
+    def _wait_ms_max(self) -> int:
+        return self._windows.samples * self._windows.size_ms

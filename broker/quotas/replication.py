@@ -21,7 +21,7 @@ BURST_MS = 200
 """Unused quota accumulates for up to this long, so that a slow link or a busy broker can catch up
 after a delay."""
 
-_PARTS = 1_000
+_MILLIBYTES_PER_BYTE = 1_000
 """Quotas count in thousandths of a byte: a rate times milliseconds."""
 
 Key = TypeVar("Key", bound=Hashable)
@@ -33,7 +33,7 @@ class Reservation(NamedTuple):
     rate_changes: int
     """How often the rate had changed at the time. A reservation made at an earlier rate is free,
     and due immediately."""
-    due_at: int
+    due_at_earned: int
     """How much the quota must have earned before the reservation is due."""
     size_bytes: int
 
@@ -66,8 +66,8 @@ class ReplicationQuota:
         if self.rate is None or (reservation and reservation.rate_changes != self._rate_changes):
             return 0
         self._earn(self.rate, now_ms)
-        missing = (self._spent if reservation is None else reservation.due_at) - self._earned
-        return max(0, -(-missing // self.rate))
+        deficit = (self._spent if reservation is None else reservation.due_at_earned) - self._earned
+        return max(0, -(-deficit // self.rate))
 
     def portion_bytes(self, max_bytes: int, now_ms: int) -> int:
         """Return how much to send next: one portion, plus any unused quota. The result is at least
@@ -76,12 +76,12 @@ class ReplicationQuota:
             return max_bytes
         self._earn(self.rate, now_ms)
         portion = self.rate * PORTION_MS + max(0, self._earned - self._spent)
-        return min(max(1, portion // _PARTS), max_bytes)
+        return min(max(1, portion // _MILLIBYTES_PER_BYTE), max_bytes)
 
     def spend(self, size_bytes: int, now_ms: int) -> None:
         if self.rate is not None:
             self._earn(self.rate, now_ms)
-            self._spent += size_bytes * _PARTS
+            self._spent += size_bytes * _MILLIBYTES_PER_BYTE
 
     def reserve(self, size_bytes: int, now_ms: int) -> Reservation:
         """Reserve bytes to fetch once all earlier reservations are paid for. This makes a broker's
@@ -94,7 +94,7 @@ class ReplicationQuota:
         """Correct a reservation to the number of bytes that were actually fetched."""
         if reservation.rate_changes == self._rate_changes:
             self.spend(max(0, size_bytes - reservation.size_bytes), now_ms)
-            self._earned += max(0, reservation.size_bytes - size_bytes) * _PARTS
+            self._earned += max(0, reservation.size_bytes - size_bytes) * _MILLIBYTES_PER_BYTE
 
     def _earn(self, rate: int, now_ms: int) -> None:
         earned = self._earned + rate * max(0, now_ms - self._earned_at_ms)

@@ -23,7 +23,7 @@ from klamm.protocol.messages.list_offsets import EARLIEST, LATEST
 
 class ShareConfigs(NamedTuple):
     limits: DeliveryLimits
-    is_committed_only: bool
+    is_read_committed: bool
     """Whether records of open and aborted transactions are left out."""
     offset_reset: str | int
     """See `klamm.config.group_keys.offset_reset`."""
@@ -59,7 +59,7 @@ def share_configs(overrides: Mapping[str, str], config: BrokerConfig) -> ShareCo
             allows_renewal=boolean(SHARE_RENEW),
             has_dead_letters=bool(topic),
         ),
-        is_committed_only=string(SHARE_ISOLATION) == "read_committed",
+        is_read_committed=string(SHARE_ISOLATION) == "read_committed",
         offset_reset=offset_reset(string(SHARE_OFFSET_RESET)),
         dead_letters_topic=topic,
         copies_dead_letters=boolean(DEAD_LETTER_COPY),

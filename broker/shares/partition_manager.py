@@ -200,10 +200,10 @@ class SharePartitions:
         """Where the group begins to read: see `share.auto.offset.reset`."""
         configs = self.configs(group_id)
         timestamp = configs.reset_timestamp(self._clock.wall_ms())
-        is_committed_only = configs.is_committed_only
+        is_read_committed = configs.is_read_committed
         # Take this before the lookup, which may miss records that are committed while it runs.
-        end = partition.last_stable_offset if is_committed_only else partition.high_watermark
-        offset = await self._find_offset(partition, timestamp, is_committed_only)
+        end = partition.last_stable_offset if is_read_committed else partition.high_watermark
+        offset = await self._find_offset(partition, timestamp, is_read_committed)
         return end if offset is None else offset
 
     def close(self) -> None:

@@ -20,7 +20,7 @@ READ_BYTES_MAX = 1024 * 1024
 """Limit for one read of original records; one batch can be larger."""
 
 
-def fill_selection(partition: Partition, selection: Selection, *, is_committed_only: bool) -> None:
+def fill_selection(partition: Partition, selection: Selection, *, is_read_committed: bool) -> None:
     """Add batches to a selection until it is complete, or no more can be read now. A batch that is
     not in the page cache is loaded in the background if the selection allows that, and the
     partition then wakes its watchers.
@@ -32,7 +32,7 @@ def fill_selection(partition: Partition, selection: Selection, *, is_committed_o
         params = PartitionFetchParams(
             fetch_offset=Offset(selection.next_offset),
             max_bytes=selection.next_bytes,
-            is_committed_only=is_committed_only,
+            is_read_committed=is_read_committed,
             slice_bytes_min=sys.maxsize,
             may_load=selection.may_load,
         )

@@ -114,8 +114,8 @@ class SharePartition:
     does."""
 
     replica_id = NO_NODE
-    used_ms = 0
-    is_committed_only = False
+    last_used_ms = 0
+    is_read_committed = False
 
     def __init__(
         self, group_id: str, partition: Partition, services: SharePartitionServices
@@ -269,7 +269,7 @@ class SharePartition:
     def limits(self) -> DeliveryLimits:
         return self._services.limits(self.group_id)
 
-    def read(self, budget: FetchBudget, *, is_committed_only: bool) -> Selection | None:
+    def read(self, budget: FetchBudget, *, is_read_committed: bool) -> Selection | None:
         """Select the records that can be acquired now, or return None if there are none or too many
         are in flight. While they are loading from disk, the selection is empty, and `waiters` is
         called afterwards.
@@ -297,7 +297,7 @@ class SharePartition:
         self.partition.require_leader()  # Raises unless this replica is the leader.
         selection = Selection(deliveries.available(self.limits.locks_max), budget)
         try:
-            fill_selection(self.partition, selection, is_committed_only=is_committed_only)
+            fill_selection(self.partition, selection, is_read_committed=is_read_committed)
         except ApiError:
             if not selection.examined_batches:  # Otherwise a later fetch gets the error.
                 raise

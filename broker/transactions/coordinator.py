@@ -220,7 +220,7 @@ class TransactionCoordinator:
         ]
 
     def _is_timed_out(self, transaction: Transaction) -> bool:
-        added_ms = self._clock.clients.since(transaction.start_ms)
+        added_ms = self._clock.added_to_timers.since(transaction.start_ms)
         return state.is_timed_out(transaction, self._clock.wall_ms() + added_ms)
 
     async def expire_now(self) -> None:
@@ -292,7 +292,7 @@ class TransactionCoordinator:
                 partition.write(Entry(), tombstones)  # Nobody waits for them.
 
     def _is_expired(self, transaction: Transaction) -> bool:
-        now_ms = self._clock.wall_ms() + self._clock.stored.since(transaction.last_update_ms)
+        now_ms = self._clock.wall_ms() + self._clock.added_to_data.since(transaction.last_update_ms)
         return state.is_expired(transaction, now_ms, self._config.transactional_id_expiration_ms)
 
     async def _find_due(

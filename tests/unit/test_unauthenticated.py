@@ -138,7 +138,7 @@ async def test_a_bug_in_identifying_a_tls_client_closes_its_connection(
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: errors.append(type(context["exception"])))
     identify = Mock(side_effect=[None, ZeroDivisionError])  # `kafka` connects a client of its own.
-    monkeypatch.setattr("broker.listener.security._by_certificate", identify)
+    monkeypatch.setattr("broker.listener.security._identify_by_certificate", identify)
     async with kafka("SSL", tmp_path) as port:
         client = await connect(port.number, has_tls=True)
         assert await client.is_closed()

@@ -9,7 +9,7 @@ import asyncio
 import sys
 from uuid import uuid4
 
-from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionTimes
+from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionConfig
 from klamm.common.clock import SystemClock
 from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.controller_client.client import ControllerClient
@@ -29,7 +29,7 @@ async def main(cluster_id: str, *controllers: str) -> None:
         directory_id=DirectoryId(uuid4()),
         previous_broker_epoch=NOT_REGISTERED,
     )
-    times = SessionTimes(
+    times = SessionConfig(
         heartbeat_interval_ms=2_000, session_timeout_ms=9_000, registration_timeout_ms=60_000
     )
     session = BrokerSession(
@@ -38,7 +38,7 @@ async def main(cluster_id: str, *controllers: str) -> None:
     await session.register()
     running = asyncio.create_task(session.run())
     session.on_applied(Offset(2**60))
-    session.ready()
+    session.mark_ready()
     while len(session._pinged_by) < len(controllers) or not session.use_lease():
         await asyncio.sleep(0.01)
     print("busy", flush=True)

@@ -92,8 +92,8 @@ class Nodes:
         # A broker learns from the boot id that its machine has been down.
         new_boot_id = self._directory / "boot_id"
         new_boot_id.write_text(f"{uuid4()}\n")
-        if not new_boot_id.samefile(boot_id.LINUX):
-            run("mount", "--bind", new_boot_id, boot_id.LINUX)
+        if not new_boot_id.samefile(boot_id.LINUX_BOOT_ID_PATH):
+            run("mount", "--bind", new_boot_id, boot_id.LINUX_BOOT_ID_PATH)
 
     def ends_of_logs(self) -> str:
         """The last lines that each node has logged."""

@@ -19,7 +19,7 @@ from broker.api.context import BrokerServices
 from broker.api.list_offsets import offset_for_consumer
 from broker.app import HEARTBEATS_PER_SESSION, UNREACHABLE_MS_MAX
 from broker.control.directory_guard import DirectoryGuard
-from broker.control.session import NOT_REGISTERED, Registration, SessionTimes
+from broker.control.session import NOT_REGISTERED, Registration, SessionConfig
 from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.long_work import LongWork
@@ -301,7 +301,7 @@ class SimBroker:
             broker_epoch=lambda: self.uptime,
             connect=self._connect,
             boot_id=str(self.machine),
-            on_losses_reported=lambda: self._session().ready(),
+            on_losses_reported=lambda: self._session().mark_ready(),
             in_session=self._is_in_session,
             is_fenced=lambda: self.session is None or self.session.fenced,
             has_lease=lambda: self.session is not None and self.session.has_lease,
@@ -399,7 +399,7 @@ class SimBroker:
             previous_broker_epoch=replicas.previous_broker_epoch,
         )
         patient_ms = config.initial_broker_registration_timeout_ms
-        times = SessionTimes(
+        times = SessionConfig(
             heartbeat_interval_ms=config.broker_heartbeat_interval_ms,
             session_timeout_ms=HEARTBEATS_PER_SESSION * config.broker_heartbeat_interval_ms,
             registration_timeout_ms=patient_ms if self.obstacle is Obstacle.NONE else HASTY_MS,
@@ -452,9 +452,9 @@ class SimBroker:
         try:
             answered = dispatcher.dispatch(bytearray(frame), client)
             if not isinstance(answered, list):
-                if answered.awaited is not None:
+                if answered.pending_response is not None:
                     try:
-                        answer = await answered.awaited
+                        answer = await answered.pending_response
                     except Exception as error:
                         dispatcher.finish_with_error(answered, error)
                     else:

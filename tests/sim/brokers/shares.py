@@ -65,12 +65,12 @@ class Shares(GroupScenario):
         """Where the group continues in each partition."""
         self._unfinished = set(range(PARTITIONS))
         self._writers = [MixedWriter(world, index) for index in range(PARTITIONS)]
-        self._is_committed_only = world.rng.random() < 0.7
+        self._is_read_committed = world.rng.random() < 0.7
         self._begin_s = world.rng.choice(LATE_S)
 
     def create_topics(self) -> None:
         # First: a broker that knows the topic, but not yet the configs, would begin at its end.
-        isolation = "read_committed" if self._is_committed_only else "read_uncommitted"
+        isolation = "read_committed" if self._is_read_committed else "read_uncommitted"
         configs = {**CONFIGS, "share.isolation.level": isolation}
         self.world.controllers.configure(ResourceType.GROUP, GROUP, configs)
         super().create_topics()
@@ -131,7 +131,7 @@ class Shares(GroupScenario):
         for offset, value in history.values.items():
             name = f"record {offset} of partition {index}"
             assert kept.get(offset, value) == value, f"{name} was delivered as {value!r}"
-            if self._is_committed_only and offset in offsets and value.startswith(UNIQUE):
+            if self._is_read_committed and offset in offsets and value.startswith(UNIQUE):
                 assert value in kept.values(), f"{name} was delivered, and is not committed"
 
     async def _judge_dead_letters(

@@ -80,7 +80,7 @@ MUTANTS = (
     Mutant(
         "a busy disk counts as hanging",
         "a broker is fenced whenever loads are under way, although they make progress",
-        _patch(PrefetchPool, "is_hanging", lambda self: self._running > 0),
+        _patch(PrefetchPool, "is_hanging", lambda self: self._running_count > 0),
         SICK,
     ),
     Mutant(

@@ -62,7 +62,7 @@ def _observe(world: World) -> Mapping[str, object]:
     world.replicate()
     assert world.cluster.leader.id == BROKER
     partition = world.cluster.leader.partition
-    consumed = consumer.consume(partition, is_committed_only=True)
+    consumed = consumer.consume(partition, is_read_committed=True)
     return {
         "the duplicate checks": _check_all_batches(partition),
         "the last stable offset": partition.last_stable_offset,

@@ -38,14 +38,14 @@ class Consumed:
 
 
 def consume(
-    partition: Partition, *, is_committed_only: bool, start: int = 0, max_bytes: int = ALL_BYTES
+    partition: Partition, *, is_read_committed: bool, start: int = 0, max_bytes: int = ALL_BYTES
 ) -> Consumed:
     """Read from `start`, or from the log's start, to the end of what the isolation level allows."""
     consumed = Consumed()
     position = max(start, partition.log_start_offset)
-    while position < _bound(partition, is_committed_only):
+    while position < _bound(partition, is_read_committed):
         row = PartitionFetchParams(
-            fetch_offset=Offset(position), max_bytes=max_bytes, is_committed_only=is_committed_only
+            fetch_offset=Offset(position), max_bytes=max_bytes, is_read_committed=is_read_committed
         )
         after = _fetch(partition, row, consumed)
         assert after > position, f"a fetch at {position} does not move the consumer on"
@@ -53,8 +53,8 @@ def consume(
     return consumed
 
 
-def _bound(partition: Partition, is_committed_only: bool) -> int:
-    return partition.last_stable_offset if is_committed_only else partition.high_watermark
+def _bound(partition: Partition, is_read_committed: bool) -> int:
+    return partition.last_stable_offset if is_read_committed else partition.high_watermark
 
 
 def _fetch(partition: Partition, row: PartitionFetchParams, consumed: Consumed) -> int:
@@ -89,28 +89,28 @@ def check_reads(
     for entry in model.entries[: partition.log_start_offset]:
         assert entry.may_be_expired, f"the log begins after {entry}"
     assert partition.log_start_offset >= model.deleted_before, "deleted records are back"
-    for is_committed_only in (False, True):
+    for is_read_committed in (False, True):
         consumed = consume(
-            partition, is_committed_only=is_committed_only, start=start, max_bytes=max_bytes
+            partition, is_read_committed=is_read_committed, start=start, max_bytes=max_bytes
         )
-        _check_records(model, consumed, is_committed_only)
+        _check_records(model, consumed, is_read_committed)
         offsets = consumed.offsets
-        for entry in model.entries[start : _bound(partition, is_committed_only)]:
-            is_hidden = is_committed_only and model.outcome(entry) is not Kind.COMMIT
+        for entry in model.entries[start : _bound(partition, is_read_committed)]:
+            is_hidden = is_read_committed and model.outcome(entry) is not Kind.COMMIT
             if not (entry.is_marker or is_hidden or entry.may_be_gone):
                 assert entry.offset in offsets, f"{entry} is missing"
-        if is_committed_only:
+        if is_read_committed:
             _check_keys(model, consumed, stable)
 
 
-def _check_records(model: Model, consumed: Consumed, is_committed_only: bool) -> None:
+def _check_records(model: Model, consumed: Consumed, is_read_committed: bool) -> None:
     offsets = [record.offset for record in consumed.records]
     assert offsets == sorted(set(offsets)), "records are repeated, or out of order"
     for record in consumed.records:
         entry = model.entries[record.offset]
         assert (record.key, record.value) == (entry.key, entry.value), f"{record} is not {entry}"
         assert max(record.timestamp_ms, -1) == max(entry.timestamp_ms, -1), f"{record}: {entry}"
-        if is_committed_only:
+        if is_read_committed:
             assert model.outcome(entry) is Kind.COMMIT, f"{entry} is not committed"
 
 
@@ -126,7 +126,7 @@ def _check_keys(model: Model, consumed: Consumed, stable: int) -> None:
 
 async def check_lookups(replicas: ReplicaManager, partition: Partition) -> None:
     """Each lookup by time on the leader finds what a consumer would find by reading the log."""
-    consumed = consume(partition, is_committed_only=False)
+    consumed = consume(partition, is_read_committed=False)
     records = sorted(consumed.records + consumed.markers, key=lambda record: record.offset)
     timed = [record for record in records if record.timestamp_ms >= 0]
     times = {0} | {record.timestamp_ms + more for record in timed for more in (0, 1)}
@@ -138,17 +138,17 @@ async def check_lookups(replicas: ReplicaManager, partition: Partition) -> None:
         expected[MAX_TIMESTAMP] = max(timed, key=lambda record: record.timestamp_ms, default=None)
     services: Any = SimpleNamespace(replicas=replicas, long_work=LongWork())
     rows = [ListOffsetsPartition(partition_index=0, timestamp=wanted) for wanted in expected]
-    for is_committed_only in (False, True):
+    for is_read_committed in (False, True):
         request = ListOffsetsRequest(
             replica_id=-1,
-            isolation_level=int(is_committed_only),
+            isolation_level=int(is_read_committed),
             topics=[ListOffsetsTopic(name=TOPIC, partitions=rows)],
         )
         asked = context(ApiKey.LIST_OFFSETS, LIST_OFFSETS_VERSION)
         (topic,) = (await list_offsets.handle(services, asked, request)).topics
         for (wanted, record), row in zip(expected.items(), topic.partitions, strict=True):
             assert not row.error_code, f"the lookup of {wanted} fails: {row}"
-            if record is None or record.offset >= _bound(partition, is_committed_only):
+            if record is None or record.offset >= _bound(partition, is_read_committed):
                 assert row.offset == -1, f"the lookup of {wanted} finds offset {row.offset}"
             else:
                 found = row.offset, row.timestamp

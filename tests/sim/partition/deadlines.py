@@ -137,6 +137,6 @@ def _check_only(world: World, allowed: Iterable[Entry], end: int, what: str) -> 
     """No replica has other records before the offset `end`."""
     offsets = {entry.offset for entry in allowed}
     for node in world.cluster.replicas:
-        for record in consume(node.partition, is_committed_only=False).records:
+        for record in consume(node.partition, is_read_committed=False).records:
             is_due = record.offset < end and record.offset not in offsets
             assert not is_due, f"{what} is late on broker {node.id}: it still has {record}"

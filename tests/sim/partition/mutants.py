@@ -139,7 +139,7 @@ MUTANTS = (
     Mutant(
         "pass outlives its log",
         "compaction goes on with the offsets of a log that was copied anew",
-        _patches((compaction, "_is_obsolete", lambda partition, _: not partition.usable)),
+        _patches((compaction, "_is_obsolete", lambda partition, _: not partition.is_usable)),
         symptoms=(RuntimeError,),  # Compaction notices that its reads make no progress.
     ),
     Mutant(

@@ -115,7 +115,7 @@ async def use_on_a_broker(image: MetadataImage, directory: Path) -> None:
     assert one.config.dynamic.update(*dynamic) == [], "a value was ignored"
     limits_of(image.config(ResourceType.GROUP, GROUP), one.config)
     share_configs(image.config(ResourceType.GROUP, GROUP), one.config).reset_timestamp(now_ms=0)
-    connection_quotas.refused_ms("127.0.0.1", now_ms=0)
+    connection_quotas.ip_throttle_ms("127.0.0.1", now_ms=0)
     for quota in sorted(quotas.CLIENT_QUOTAS):
         wait_ms = client_quotas.record(quota, quotas.Client("alice", "app"), 100e6, now_ms=0)
         response = ProduceResponse(throttle_time_ms=wait_ms)

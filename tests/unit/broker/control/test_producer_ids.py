@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from broker.control.producer_ids import PREFETCH_LEFT, ProducerIds
+from broker.control.producer_ids import PREFETCH_THRESHOLD, ProducerIds
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import NodeId, Offset
 from klamm.v1 import controller_pb2 as pb
@@ -60,7 +60,7 @@ async def test_concurrent_calls_get_different_ids() -> None:
 async def test_the_next_block_is_fetched_before_the_current_one_ends() -> None:
     allocator = Allocator()
     ids = ProducerIds(allocator, NodeId(3), BrokerEpochSource())
-    for _ in range(BLOCK - PREFETCH_LEFT - 1):
+    for _ in range(BLOCK - PREFETCH_THRESHOLD - 1):
         await ids.next_id(DEADLINE_MS)
     assert allocator.asked == 1
     await ids.next_id(DEADLINE_MS)

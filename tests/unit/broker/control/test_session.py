@@ -10,7 +10,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionTimes
+from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionConfig
 from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
 from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.controller_client.client import ControllerClient
@@ -27,14 +27,14 @@ from tests.unit.klamm.controller_client.fakes import (
 
 ME = NodeId(7)
 T = TypeVar("T")
-TIMES = SessionTimes(
+TIMES = SessionConfig(
     heartbeat_interval_ms=50, session_timeout_ms=DEADLINE_MS, registration_timeout_ms=DEADLINE_MS
 )
 
 
 class RegisteredBroker:
     def __init__(
-        self, quorum: Leadership, controllers: dict[int, FakeController], times: SessionTimes
+        self, quorum: Leadership, controllers: dict[int, FakeController], times: SessionConfig
     ) -> None:
         self.clock = FakeClock()
         self.on_lease = Mock()
@@ -69,7 +69,7 @@ class RegisteredBroker:
         await self.session.register()
         self.task = asyncio.create_task(self.session.run())
         self.session.on_applied(Offset(self.session.broker_epoch + 1))
-        self.session.ready()
+        self.session.mark_ready()
         await self.session.wait_unfenced()
 
     def registrations(self) -> int:
@@ -91,7 +91,7 @@ def registration() -> Registration:
 
 
 @asynccontextmanager
-async def started(times: SessionTimes = TIMES) -> AsyncIterator[RegisteredBroker]:
+async def started(times: SessionConfig = TIMES) -> AsyncIterator[RegisteredBroker]:
     async with three_controllers() as (quorum, controllers):
         quorum.elect(1)
         world = RegisteredBroker(quorum, controllers, times)
@@ -113,7 +113,7 @@ async def test_a_broker_is_unfenced_when_it_has_applied_its_registration() -> No
             await asyncio.sleep(0.001)
         assert all(heartbeat.want_fence for heartbeat in heartbeats)
         assert world.session.fenced
-        world.session.ready()
+        world.session.mark_ready()
         world.session.on_applied(Offset(world.session.broker_epoch + 1))
         async with asyncio.timeout(DEADLINE_S):
             await world.session.wait_unfenced()
@@ -201,7 +201,7 @@ async def test_a_broker_with_an_unknown_epoch_registers_again() -> None:
         heartbeats = world.controllers[1].heartbeats
         await wait_until(lambda: heartbeats[-1].applied_offset > world.session.broker_epoch)
         assert heartbeats[-1].want_fence, "its replicas have not been checked again"
-        world.session.ready()
+        world.session.mark_ready()
         await world.session.wait_unfenced()
         assert world.standings == [False, True, False]
 

@@ -59,7 +59,9 @@ async def test_members_expire_even_if_their_tombstones_need_several_batches(
         for number in range(40):
             code = await join_by_heartbeat(broker, key, member_id=f"{number}{LONG_ID}")
             assert code is ErrorCode.NONE
-        broker.clock.clients = broker.clock.clients.plus(broker.clock.wall_ms(), 600_000)
+        broker.clock.added_to_timers = broker.clock.added_to_timers.plus(
+            broker.clock.wall_ms(), 600_000
+        )
         await broker.groups.expire_now()
         (result,) = (await ask(broker, ApiKey.DELETE_GROUPS, delete)).results
         # An empty consumer group without offsets has expired, too.

@@ -51,8 +51,8 @@ async def test_requests_are_refused_before_the_authentication(clock: FakeClock) 
     client = connected(clock)
     told = []
     client.on_authenticated = lambda: told.append(client.principal)
-    assert client.refusal(ApiKey.METADATA)
-    assert not client.refusal(ApiKey.API_VERSIONS)
+    assert client.rejection_reason(ApiKey.METADATA)
+    assert not client.rejection_reason(ApiKey.API_VERSIONS)
     with pytest.raises(ApiError) as early:
         await client.authenticate(ALICE)
     assert early.value.code is ErrorCode.ILLEGAL_SASL_STATE
@@ -62,7 +62,7 @@ async def test_requests_are_refused_before_the_authentication(clock: FakeClock) 
     client.choose_mechanism("PLAIN")
     assert await client.authenticate(ALICE) == (b"", 5_000)
     assert told == ["User:alice"]
-    assert not client.refusal(ApiKey.METADATA)
+    assert not client.rejection_reason(ApiKey.METADATA)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ async def test_wrong_passwords_are_refused(clock: FakeClock, message: bytes) -> 
     client.choose_mechanism("PLAIN")
     with pytest.raises(AuthenticationError):
         await client.authenticate(message)
-    assert client.refusal(ApiKey.METADATA)
+    assert client.rejection_reason(ApiKey.METADATA)
 
 
 async def test_an_empty_password_is_refused(clock: FakeClock) -> None:
@@ -125,12 +125,14 @@ async def test_a_client_can_re_authenticate(clock: FakeClock) -> None:
         client.choose_mechanism("PLAIN")  # Within a second.
     clock.now_ms += 4_000
     client.choose_mechanism("PLAIN")
-    assert not client.refusal(ApiKey.PRODUCE), "requests must succeed during the re-authentication"
+    assert not client.rejection_reason(ApiKey.PRODUCE), (
+        "requests must succeed during the re-authentication"
+    )
     await client.authenticate(ALICE)
     clock.now_ms += 4_999
-    assert not client.refusal(ApiKey.PRODUCE)
+    assert not client.rejection_reason(ApiKey.PRODUCE)
     clock.now_ms += 1
-    assert "has expired" in client.refusal(ApiKey.PRODUCE)
+    assert "has expired" in client.rejection_reason(ApiKey.PRODUCE)
     client.choose_mechanism("PLAIN")
     with pytest.raises(
         AuthenticationError, match="User:alice tried to re-authenticate as User:bob"
@@ -152,7 +154,7 @@ async def test_sessions_do_not_expire_without_connections_max_reauth_ms(clock: F
     client.choose_mechanism("PLAIN")
     assert await client.authenticate(ALICE) == (b"", 0)
     clock.now_ms += 10**9
-    assert not client.refusal(ApiKey.PRODUCE)
+    assert not client.rejection_reason(ApiKey.PRODUCE)
     with pytest.raises(ApiError) as again:
         client.choose_mechanism("PLAIN")
     assert again.value.code is ErrorCode.ILLEGAL_SASL_STATE
@@ -169,7 +171,7 @@ async def test_a_second_token_at_the_same_time_does_not_prolong_the_session(
 
     sasl = replace(SASL, mechanisms=("OAUTHBEARER",), max_reauth_ms={"OAUTHBEARER": 5_000})
     authenticator = Authenticator(ListenerSecurity(sasl=sasl), clock, dict, "cluster")
-    authenticator.tokens = Mock(verify=verify_after_waiting)
+    authenticator.token_verifier = Mock(verify=verify_after_waiting)
     client = Authentication(authenticator, sasl)
     client.choose_mechanism("OAUTHBEARER")
     message = b"n,,\x01auth=Bearer a.b.c\x01\x01"
@@ -177,7 +179,7 @@ async def test_a_second_token_at_the_same_time_does_not_prolong_the_session(
         client.authenticate(message), client.authenticate(message), return_exceptions=True
     )
     clock.now_ms += 5_000
-    assert "has expired" in client.refusal(ApiKey.PRODUCE)
+    assert "has expired" in client.rejection_reason(ApiKey.PRODUCE)
     assert first == (b"", 5_000)
     assert isinstance(second, ApiError)
     assert second.code is ErrorCode.ILLEGAL_SASL_STATE

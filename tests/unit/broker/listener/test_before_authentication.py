@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from broker.listener import listeners
-from broker.listener.authentication import OPEN_APIS, REQUESTS_MAX
+from broker.listener.authentication import REQUESTS_MAX, UNAUTHENTICATED_APIS
 from klamm.metadata.quotas import REQUEST_PERCENTAGE, entity
 from klamm.metadata.records import ClientQuotaRecord
 from klamm.protocol.api import ApiKey
@@ -42,7 +42,7 @@ async def test_only_the_apis_for_authentication_are_served(port: int) -> None:
         client = await RawClient.connect(port)
         request = random_message(api, api.max_version, REQUEST, Random(1))
         client.writer.write(client.frame(api, api.max_version, request))
-        if api in OPEN_APIS:
+        if api in UNAUTHENTICATED_APIS:
             assert await client.receive()
         else:
             assert await client.reader.read() == b"", api.name

@@ -11,7 +11,7 @@ from broker.listener.pieces import (
     PIECE_BYTES_MAX,
     PIECE_ELEMENTS_MAX,
     join_results,
-    pieces,
+    split_request,
 )
 from klamm.common.errors import ErrorCode
 from klamm.protocol.api import ApiKey
@@ -70,7 +70,7 @@ def test_the_joined_response_has_a_row_for_each_element(sizes: list[int]) -> Non
     results = results_of(ApiKey.LIST_OFFSETS, 1)
     assert results is not None
     whole = _answer(ListOffsetsRequest())
-    for piece in pieces(results, request):
+    for piece in split_request(results, request):
         assert sum(1 + len(topic.partitions) for topic in piece.topics) <= PIECE_ELEMENTS_MAX + 1
         join_results(results, whole, _answer(piece))
     assert whole == _answer(request)

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from broker.listener import authentication, listeners
-from broker.listener.authentication import FAILED_TOKEN, REQUESTS_MAX
+from broker.listener.authentication import INVALID_TOKEN_RESPONSE, REQUESTS_MAX
 from klamm.common.clock import SystemClock
 from klamm.metadata.access import ScramMechanism
 from klamm.metadata.records import UserScramCredentialRecord
@@ -83,7 +83,10 @@ async def last_message(client: RawClient, mechanism: str, password: str) -> byte
         return session.prove(await exchange(client, session.first()))
     if password == "secret":
         return f"n,,\x01auth=Bearer {signed()}\x01\x01".encode()
-    assert await exchange(client, f"n,,\x01auth=Bearer {password}\x01\x01".encode()) == FAILED_TOKEN
+    assert (
+        await exchange(client, f"n,,\x01auth=Bearer {password}\x01\x01".encode())
+        == INVALID_TOKEN_RESPONSE
+    )
     return b"\x01"
 
 

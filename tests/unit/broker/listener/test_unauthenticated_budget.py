@@ -18,7 +18,7 @@ import pytest
 from broker.api import sasl
 from broker.api.context import Handler
 from broker.listener import frames, listeners
-from broker.listener.authentication import FAILED_TOKEN
+from broker.listener.authentication import INVALID_TOKEN_RESPONSE
 from klamm.net import connection_scheduler, health, unauthenticated
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.api_versions import ApiVersionsRequest
@@ -111,7 +111,7 @@ async def test_the_reason_for_rejecting_a_token_takes_little_memory(tmp_path: Pa
                 client = await connect(server, "SASL_PLAINTEXT")
                 await client.ask(ApiKey.SASL_HANDSHAKE, 1, handshake)
                 response = await client.ask(ApiKey.SASL_AUTHENTICATE, 1, request)
-                assert response.auth_bytes == FAILED_TOKEN
+                assert response.auth_bytes == INVALID_TOKEN_RESPONSE
             held_bytes, _ = tracemalloc.get_traced_memory()
     assert held_bytes < CLIENTS * 50_000
 

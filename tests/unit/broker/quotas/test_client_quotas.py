@@ -101,10 +101,10 @@ def test_a_changed_quota_applies_at_once() -> None:
 
 def test_if_there_are_too_many_clients_the_busiest_are_remembered() -> None:
     rates: Rates[int] = Rates(Windows())
-    rates.of(-1, 0).record(1_000, 0)
+    rates.get_or_create(-1, 0).record(1_000, 0)
     for number in range(2 * RATES_MAX):
-        rates.of(number, 0).record(1, 0)
-    assert rates.of(-1, 0).total == 1_000
+        rates.get_or_create(number, 0).record(1, 0)
+    assert rates.get_or_create(-1, 0).total == 1_000
 
 
 def test_the_connection_rate_of_an_address() -> None:
@@ -114,10 +114,10 @@ def test_the_connection_rate_of_an_address() -> None:
         (entity(ip="::1"), "connection_creation_rate", 100.0),
         (entity(ip=""), "connection_creation_rate", 1.0),
     )
-    assert [mine.refused_ms("1.2.3.4", 0) for _ in range(12)] == [0] * 10 + [1_000] * 2
-    assert mine.refused_ms("::ffff:1.2.3.4", 0) == 1_000
-    assert mine.refused_ms("5.6.7.8", 0) == 0
-    assert {mine.refused_ms("0:0:0:0:0:0:0:1", 0) for _ in range(100)} == {0}
+    assert [mine.ip_throttle_ms("1.2.3.4", 0) for _ in range(12)] == [0] * 10 + [1_000] * 2
+    assert mine.ip_throttle_ms("::ffff:1.2.3.4", 0) == 1_000
+    assert mine.ip_throttle_ms("5.6.7.8", 0) == 0
+    assert {mine.ip_throttle_ms("0:0:0:0:0:0:0:1", 0) for _ in range(100)} == {0}
 
 
 def test_the_total_connection_rate() -> None:

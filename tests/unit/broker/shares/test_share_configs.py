@@ -22,7 +22,7 @@ async def test_flags_may_have_capitals_and_values_blanks(tmp_path: Path) -> None
     assert not violations(own)
     configs = share_configs(own, OneBroker(tmp_path).config)
     assert configs.limits.allows_renewal
-    assert configs.is_committed_only
+    assert configs.is_read_committed
     assert configs.offset_reset == "earliest"
     assert configs.dead_letters_topic == "dlq.t"
     assert configs.copies_dead_letters

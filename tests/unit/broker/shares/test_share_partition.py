@@ -103,7 +103,7 @@ async def accept(shared: SharePartition, member: str, first: int, last: int) -> 
 
 def take(shared: SharePartition, member: str, records_max: int) -> list[AcquiredRange] | None:
     """Acquire up to so many records. None: there are none."""
-    selection = shared.read(FetchBudget(records_max, 1_000, 100), is_committed_only=False)
+    selection = shared.read(FetchBudget(records_max, 1_000, 100), is_read_committed=False)
     if selection is None:
         return None
     return shared.acquire(member, selection, AcquireLimits(records_max, 100, is_strict=True))

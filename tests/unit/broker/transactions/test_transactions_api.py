@@ -276,7 +276,7 @@ async def test_an_offset_does_not_expire_while_a_transaction_has_a_later_one(
 ) -> None:
     """Compaction would keep only the tombstone."""
     mine = await with_pending_offset(one)
-    one.clock.stored = one.clock.stored.plus(one.clock.wall_ms(), MONTH_MS)
+    one.clock.added_to_data = one.clock.added_to_data.plus(one.clock.wall_ms(), MONTH_MS)
     await one.groups.expire_now()
     assert await committed(one) == 5
     assert await ended(one, mine) is ALL
