@@ -111,7 +111,7 @@ class MetadataHistory:
 
         Args:
             expected: The value of `self.expected` before the read was sent.
-            reading: What the read returned.
+            result: What the read returned.
         """
         even, odd = result.numbers or LatestChanges()
         missed = MissedChanges(
