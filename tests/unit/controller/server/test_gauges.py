@@ -23,7 +23,7 @@ def test_the_metrics_depend_on_who_leads(leader: int) -> None:
     quorum = MeasuredQuorum()
     quorum.elect(leader)
     active = Mock(metadata=FakeMetadata(), failing_tasks=list)
-    render = Gauges(quorum, active, Mock(age_ms=0, loaded=0)).page()
+    render = Gauges(quorum, active, Mock(age_ms=0, loaded_count=0)).page()
     page = render().decode()
     assert ("\nraft_voter_lost{" in page) == (leader == ME)
     assert ("\ncontroller_last_applied_lag_seconds 0" in page) == (leader == ME)
