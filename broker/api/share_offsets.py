@@ -26,7 +26,7 @@ from broker.coordination.confirmation import FINAL_SHARE_STATE_ERRORS
 from broker.coordination.memory import PARTITION_BYTES
 from broker.groups.assignors import TopicIdPartition
 from broker.groups.share import ShareGroup
-from broker.groups.share_records import NO_START_OFFSET, DeliveriesValue
+from broker.groups.share_records import NO_START_OFFSET, SharePartitionStateValue
 from broker.shares.deliveries import FINISHED_STATES
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
@@ -83,10 +83,10 @@ async def _offsets(
             if (topic := topics.by_id.get(TopicId(topic_id))) is not None:
                 indexes_by_topic.setdefault(topic.name, []).append(index)
 
-    def deliveries_of(name: str, index: int) -> DeliveriesValue:
+    def deliveries_of(name: str, index: int) -> SharePartitionStateValue:
         topic = topics.named(name)
         value = None if topic is None else deliveries.get((topic.topic_id, index))
-        return value or DeliveriesValue()
+        return value or SharePartitionStateValue()
 
     # Only a partition with a start offset has a lag. If the leaders were asked about the others
     # too, every made-up group id in a request would cost a connection to each of them.
@@ -120,7 +120,7 @@ async def _offsets(
     return topic_results
 
 
-def _count_finished(value: DeliveriesValue) -> int:
+def _count_finished(value: SharePartitionStateValue) -> int:
     """Count the finished records after the start offset."""
     return sum(
         batch.last_offset - batch.first_offset + 1

@@ -17,7 +17,7 @@ from broker.api.group_confirmation import with_confirmation
 from broker.coordination.confirmation import FINAL_SHARE_STATE_ERRORS
 from broker.coordination.result import CoordinatorResult
 from broker.groups.share import ShareGroup
-from broker.groups.share_records import DeliveriesValue
+from broker.groups.share_records import SharePartitionStateValue
 from broker.shares.stored_state import PARTITIONS_MAX
 from klamm.common.errors import ApiError
 from klamm.protocol.api import ApiKey
@@ -46,7 +46,7 @@ async def read(
             result = reading.PartitionResult(partition=partition_data.partition)
             topic_result.partitions.append(result)
             try:
-                value: DeliveriesValue = await execute_operation(
+                value: SharePartitionStateValue = await execute_operation(
                     services, request.group_id, ShareGroup.read_deliveries, partition, epoch
                 )
             except ApiError as error:
@@ -90,7 +90,7 @@ async def write(
 async def _write_partition(
     services: BrokerServices, group_id: str, topic_id: UUID, partition_data: writing.PartitionData
 ) -> writing.PartitionResult:
-    value = DeliveriesValue(
+    value = SharePartitionStateValue(
         state_epoch=partition_data.state_epoch,
         leader_epoch=partition_data.leader_epoch,
         start_offset=partition_data.start_offset,

@@ -108,7 +108,7 @@ class _LastAssignment:
     topics: TopicsImage = NO_TOPICS
     visible_topics: VisibleTopics = ALL_TOPICS_VISIBLE
     """The topics that the requesting member was authorized to see when the target was computed."""
-    is_written: bool = False
+    is_up_to_date: bool = False
     not_before_ms: int = 0
     """The earliest time at which the assignment may be recomputed."""
     is_revoking: bool = False
@@ -138,7 +138,7 @@ class ConsumerGroup(Group[MemberValue]):
         """Each member's deadline for confirming that it has revoked partitions."""
         self._last_assignment = _LastAssignment()
         self.patterns = TopicPatterns()
-        self.assignments = TargetAssignments()
+        self.target_calculator = TargetAssignments()
 
     # Persistence.
 
@@ -506,7 +506,7 @@ class ConsumerGroup(Group[MemberValue]):
 
     def on_written(self, code: ErrorCode, context: GroupContext) -> DelayedResponses:
         if code is not ErrorCode.NONE:  # The write failed, so undo the in-memory changes.
-            self._last_assignment.is_written = False
+            self._last_assignment.is_up_to_date = False
             self._last_assignment.not_before_ms = 0
             for member_id in self._session_deadlines.keys() - self.members.keys():
                 del self._session_deadlines[member_id]
@@ -639,9 +639,9 @@ class ConsumerGroup(Group[MemberValue]):
             if existing is None or self._needs_assignment(existing, member, changes):
                 changes.append(self._epoch_bump)
         group = self.with_changes(changes)
-        assignment = group.assign(context)
-        group = group.with_changes(assignment)
-        changes = [*changes, *assignment]
+        assignment_changes = group.assign(context)
+        group = group.with_changes(assignment_changes)
+        changes = [*changes, *assignment_changes]
         after = group.reconcile(member_id, owned)
         self._begin_session(member_id, member, context)
         if after is not before:
@@ -673,7 +673,7 @@ class ConsumerGroup(Group[MemberValue]):
             and context.visible_topics.acls is last.visible_topics.acls
         )
         if (
-            has_same_metadata and last.is_written and is_assigned
+            has_same_metadata and last.is_up_to_date and is_assigned
         ) or context.now_ms < last.not_before_ms:
             return []
         if last.is_revoking and self._owners:
@@ -683,7 +683,7 @@ class ConsumerGroup(Group[MemberValue]):
         last.is_revoking = False
         last.topics = context.topics
         last.visible_topics = context.visible_topics
-        last.is_written = True
+        last.is_up_to_date = True
         names = sorted(self._subscribed_names())
         topic_ids = {
             name: topic_id for name in names if (topic_id := context.topics.by_name.get(name))
@@ -703,9 +703,9 @@ class ConsumerGroup(Group[MemberValue]):
         size = len(self.members) + sum(counts.values())
         if size > LARGE_SIZE:
             last.not_before_ms = context.now_ms + size // SIZE_PER_MS
-        targets = self.assignments.get(self._assignment_inputs(topic_ids, counts))
+        targets = self.target_calculator.get(self._assignment_inputs(topic_ids, counts))
         if targets is None:
-            last.is_written = False
+            last.is_up_to_date = False
             return changes
         changes += [
             (TARGET, member_id, target)
@@ -739,7 +739,7 @@ class ConsumerGroup(Group[MemberValue]):
         self.patterns.update(set(filter(None, patterns)), topics.by_name)
         self.patterns.match_more()
         if self.patterns.is_pending:
-            self._last_assignment.is_written = False
+            self._last_assignment.is_up_to_date = False
         return not self.patterns.is_pending
 
     def _subscribed_names(self) -> set[str]:
@@ -911,19 +911,19 @@ def _next_assignment(
     )
 
 
-def _check_epoch(member: CurrentAssignment, epoch: int, owned: Partitions | None) -> None:
+def _check_epoch(current: CurrentAssignment, epoch: int, owned: Partitions | None) -> None:
     """Raise FENCED_MEMBER_EPOCH unless a heartbeat carries the member's epoch.
 
     The member's previous epoch is also accepted, because the response with the new epoch may have
     been lost. In that case, the member must not own any partitions outside its assignment.
     """
     missed_response = (
-        epoch == member.previous_epoch and owned is not None and owned <= member.assigned
+        epoch == current.previous_epoch and owned is not None and owned <= current.assigned
     )
-    if epoch != member.epoch and not missed_response:
+    if epoch != current.epoch and not missed_response:
         raise ApiError(
             ErrorCode.FENCED_MEMBER_EPOCH,
-            f"the member epoch is {member.epoch}, not {epoch}: the member must rejoin",
+            f"the member epoch is {current.epoch}, not {epoch}: the member must rejoin",
         )
 
 

@@ -37,12 +37,12 @@ from broker.groups.group import (
     GroupState,
 )
 from broker.groups.share_records import (
-    DELIVERIES,
     GROUP,
     MEMBER,
-    DeliveriesValue,
+    SHARE_PARTITION_STATE,
     ShareGroupValue,
     ShareMemberValue,
+    SharePartitionStateValue,
     key_of,
     partition_of,
 )
@@ -68,14 +68,14 @@ Members = Mapping[str, ShareMemberValue]
 
 class ShareGroup(Group[ShareMemberValue]):
     kind = protocol_type = "share"
-    record_types = (GROUP, MEMBER, DELIVERIES)
+    record_types = (GROUP, MEMBER, SHARE_PARTITION_STATE)
     expires = False
 
     def __init__(self, group_id: str) -> None:
         super().__init__(group_id)
         self.epoch = FIRST_EPOCH
         self.topics_hash = 0
-        self.deliveries: dict[TopicIdPartition, DeliveriesValue] = {}
+        self.deliveries: dict[TopicIdPartition, SharePartitionStateValue] = {}
 
         # The following is not stored.
         self._session_deadlines: dict[str, int] = {}
@@ -93,7 +93,7 @@ class ShareGroup(Group[ShareMemberValue]):
             return
         table: dict[Any, Any] = self.members
         name: object = key.member_id
-        if key.record_type == DELIVERIES:
+        if key.record_type == SHARE_PARTITION_STATE:
             table = self.deliveries
             name = partition_of(key.member_id)
         if value is not None:
@@ -105,7 +105,10 @@ class ShareGroup(Group[ShareMemberValue]):
     def tombstones(self) -> list[GroupRecord]:
         return [
             *(self._record(MEMBER, member_id, None) for member_id in self.members),
-            *(self._record(DELIVERIES, key_of(partition), None) for partition in self.deliveries),
+            *(
+                self._record(SHARE_PARTITION_STATE, key_of(partition), None)
+                for partition in self.deliveries
+            ),
             self._record(GROUP, "", None),
         ]
 
@@ -224,9 +227,11 @@ class ShareGroup(Group[ShareMemberValue]):
         existing = {topic_id for topic_id, _ in self.deliveries}
         new_partition_records = [
             self._record(
-                DELIVERIES,
+                SHARE_PARTITION_STATE,
                 key_of((topic_id, index)),
-                DeliveriesValue(start_offset=0) if topic_id in existing else DeliveriesValue(),
+                SharePartitionStateValue(start_offset=0)
+                if topic_id in existing
+                else SharePartitionStateValue(),
             )
             for topic_id, count in counts.items()
             for index in range(count)
@@ -244,7 +249,7 @@ class ShareGroup(Group[ShareMemberValue]):
 
     def read_deliveries(
         self, partition: TopicIdPartition, leader_epoch: int
-    ) -> CoordinatorResult[DeliveriesValue]:
+    ) -> CoordinatorResult[SharePartitionStateValue]:
         """Return the stored delivery state to a partition leader that is starting to serve the
         group, or that does not know whether its last write was applied. This starts a new state
         epoch, so that earlier writes that are still in flight are rejected.
@@ -254,10 +259,12 @@ class ShareGroup(Group[ShareMemberValue]):
         """
         value = self._deliveries(partition, leader_epoch)
         value = replace(value, leader_epoch=leader_epoch, state_epoch=value.state_epoch + 1)
-        return CoordinatorResult([self._record(DELIVERIES, key_of(partition), value)], value)
+        return CoordinatorResult(
+            [self._record(SHARE_PARTITION_STATE, key_of(partition), value)], value
+        )
 
     def write_deliveries(
-        self, partition: TopicIdPartition, value: DeliveriesValue
+        self, partition: TopicIdPartition, value: SharePartitionStateValue
     ) -> CoordinatorResult[bool]:
         """Store the delivery state that a partition leader has sent.
 
@@ -270,10 +277,12 @@ class ShareGroup(Group[ShareMemberValue]):
             why = f"the state epoch is {existing.state_epoch}, not {value.state_epoch}"
             raise ApiError(ErrorCode.FENCED_STATE_EPOCH, why)
         return CoordinatorResult(
-            [self._record(DELIVERIES, key_of(partition), value)], response=True
+            [self._record(SHARE_PARTITION_STATE, key_of(partition), value)], response=True
         )
 
-    def _deliveries(self, partition: TopicIdPartition, leader_epoch: int) -> DeliveriesValue:
+    def _deliveries(
+        self, partition: TopicIdPartition, leader_epoch: int
+    ) -> SharePartitionStateValue:
         value = self.deliveries.get(partition)
         if value is None:
             why = f"group {self.group_id} does not consume this partition"
@@ -292,20 +301,22 @@ class ShareGroup(Group[ShareMemberValue]):
         self.check_empty()
         records = []
         for partition, offset in offsets.items():
-            existing = self.deliveries.get(partition, DeliveriesValue())
-            value = DeliveriesValue(
+            existing = self.deliveries.get(partition, SharePartitionStateValue())
+            value = SharePartitionStateValue(
                 state_epoch=existing.state_epoch + 1,
                 leader_epoch=existing.leader_epoch,
                 start_offset=offset,
             )
-            records.append(self._record(DELIVERIES, key_of(partition), value))
+            records.append(self._record(SHARE_PARTITION_STATE, key_of(partition), value))
         group = ShareGroupValue(epoch=self.epoch, metadata_hash=self.topics_hash)
         return CoordinatorResult([*records, self._record(GROUP, "", group)], response=True)
 
     def delete_topics(self, topic_ids: Collection[UUID]) -> CoordinatorResult[bool]:
         """Delete the delivery state of these topics."""
         partitions = [partition for partition in self.deliveries if partition[0] in topic_ids]
-        records = [self._record(DELIVERIES, key_of(partition), None) for partition in partitions]
+        records = [
+            self._record(SHARE_PARTITION_STATE, key_of(partition), None) for partition in partitions
+        ]
         return CoordinatorResult(records, response=True)
 
     def check_empty(self) -> None:

@@ -19,7 +19,7 @@ from klamm.protocol.schema import Int32, Int64, String, array, message
 
 MEMBER = 10
 GROUP = 11
-DELIVERIES = 100
+SHARE_PARTITION_STATE = 100
 
 NO_START_OFFSET = -1
 """The start offset of a partition that has not been read yet, which `share.auto.offset.reset` will
@@ -44,7 +44,7 @@ class ShareMemberValue:
 
 
 @message
-class DeliveriesValue:
+class SharePartitionStateValue:
     """The group's progress in a partition."""
 
     state_epoch: Int32 = 0
@@ -66,7 +66,7 @@ class DeliveriesValue:
 CODECS = {
     MEMBER: Embedded(ShareMemberValue, 0, is_flexible=True),
     GROUP: Embedded(ShareGroupValue, 0, is_flexible=True),
-    DELIVERIES: Embedded(DeliveriesValue, 0, is_flexible=True),
+    SHARE_PARTITION_STATE: Embedded(SharePartitionStateValue, 0, is_flexible=True),
 }
 """Keyed by the version of the record's key."""
 

@@ -60,16 +60,16 @@ async def expire_all(
 
 async def make_older(
     partitions: Iterable[Partition],
-    added_since: Callable[[int], int],
+    clock_advance_since: Callable[[int], int],
     config: BrokerConfig,
     context: ReplicaContext,
     compaction: Compaction,
 ) -> None:
-    """Age all stored data for a test, and delete or compact whatever is then due. `added_since` is
-    as in `PartitionLog.make_older`."""
+    """Age all stored data for a test, and delete or compact whatever is then due.
+    `clock_advance_since` is as in `PartitionLog.make_older`."""
     time_slices = TimeSlices()
     for partition in list(partitions):
-        await _expire(partition, added_since)
+        await _expire(partition, clock_advance_since)
         now_ms = context.clock.monotonic_ms()
         expiration_ms = config.dynamic.producer_id_expiration_ms
         partition.producers.expire(now_ms, expiration_ms, partition.log_start_offset)
@@ -77,14 +77,16 @@ async def make_older(
     await compaction.compact_all()
 
 
-async def _expire(partition: Partition, added_since: Callable[[int], int] | None = None) -> None:
+async def _expire(
+    partition: Partition, clock_advance_since: Callable[[int], int] | None = None
+) -> None:
     time_slices = TimeSlices()
     while partition.is_usable:
-        await _expire_confirmed(partition, added_since)
+        await _expire_confirmed(partition, clock_advance_since)
         if "retention" in partition.failed_tasks or not partition.retention.is_confirming:
             return
-        if added_since is not None:
-            added_since = _no_added_time  # The records have already been aged.
+        if clock_advance_since is not None:
+            clock_advance_since = _no_added_time  # The records have already been aged.
         await time_slices.wait()
 
 
@@ -92,11 +94,13 @@ def _no_added_time(_: int) -> int:
     return 0
 
 
-async def _expire_confirmed(partition: Partition, added_since: Callable[[int], int] | None) -> None:
+async def _expire_confirmed(
+    partition: Partition, clock_advance_since: Callable[[int], int] | None
+) -> None:
     with task_failures.guarded(partition, "retention"):
         await partition.prefetcher.prefetch(partition.trial_read_for_expiry)
         async with partition.log.between_flushes():
-            removed_segments = partition.expire(added_since) if partition.is_usable else ()
+            removed_segments = partition.expire(clock_advance_since) if partition.is_usable else ()
         if removed_segments:
             await save_producers_up_to(partition, partition.log.log_start_offset)
         # If that snapshot could not be written, the next startup needs these segments.

@@ -25,6 +25,6 @@ class FollowerSilence:
         that they lead, which takes them about as long as it takes this broker."""
         self._began_ms = self._clock.monotonic_ms()
 
-    def on_no_session(self) -> None:
+    def on_broker_session_lost(self) -> None:
         """The whole network may be down, so the followers get the full time to return."""
         self._began_ms = self._clock.monotonic_ms()

@@ -16,7 +16,7 @@ from klamm.quorum_status.wording import LOGS_LOST_ADVICE, START_ALL_ADVICE
 def why_no_leader(
     voters: Sequence[Peer],
     unreachable: Sequence[Peer],
-    earlier_leader: tuple[NodeId, Epoch] | None,
+    leader_in_lower_epoch: tuple[NodeId, Epoch] | None,
     *,
     has_log: bool,
     foreign: Sequence[Peer] = (),
@@ -26,15 +26,15 @@ def why_no_leader(
     Args:
         voters: The voters that the controller knows.
         unreachable: The voters to which it has no connection, or that have stopped responding.
-        earlier_leader: See `Quorum.earlier_leader`.
+        earlier_leader: See `Quorum.leader_in_lower_epoch`.
         has_log: Whether its log has ever had a record.
         foreign: The voters at whose addresses another cluster responds.
     """
     concerned: dict[int, str] = {peer.node_id: peer.address for peer in foreign or unreachable}
     earlier_epoch = 0
-    if earlier_leader is not None:
+    if leader_in_lower_epoch is not None:
         reason = NoLeaderReason.NOT_ACCEPTED
-        leader, earlier_epoch = earlier_leader
+        leader, earlier_epoch = leader_in_lower_epoch
         concerned = {leader: next((peer.address for peer in voters if peer.node_id == leader), "")}
     elif not voters:
         reason = NoLeaderReason.QUORUM_NOT_FOUND

@@ -322,13 +322,13 @@ class Quorum:
         return tuple(peer for peer in self.peers if peer.node_id in self._peers.silent())
 
     @property
-    def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
+    def leader_in_lower_epoch(self) -> tuple[NodeId, Epoch] | None:
         """The leader and epoch that other voters follow, if we are leaderless in a later epoch.
 
         Normally the other voters would soon move to our epoch, so this persists only if they do not
         accept this controller as a voter.
         """
-        return self._peers.earlier_leader() if self.leader == NO_NODE else None
+        return self._peers.leader_in_lower_epoch() if self.leader == NO_NODE else None
 
     @property
     def foreign(self) -> tuple[Peer, ...]:
@@ -346,7 +346,9 @@ class Quorum:
         voters = [peer for peer in self.peers if peer.node_id in self.voters.ids]
         missing = [peer for peer in voters if peer in (*self.unreachable, *self.silent)]
         foreign = [peer for peer in voters if peer in self.foreign]
-        return why_no_leader(voters, missing, self.earlier_leader, has_log=has_log, foreign=foreign)
+        return why_no_leader(
+            voters, missing, self.leader_in_lower_epoch, has_log=has_log, foreign=foreign
+        )
 
     @property
     def no_leader_reason(self) -> str:

@@ -98,18 +98,18 @@ class VoterSet:
         # Usually it is the same object, and comparing UUIDs is slow.
         return known is directory_id or known is None or known == directory_id
 
-    def with_disk(self, key: ReplicaKey) -> "VoterSet":
+    def with_directory_id(self, key: ReplicaKey) -> "VoterSet":
         """Return a copy with this replica's directory id filled in, if it was unknown."""
         voter = self.find(key.node_id)
         if voter is None or voter.directory_id is not None or key.directory_id is None:
             return self
         return self.with_updated(replace(voter, directory_id=key.directory_id))
 
-    def with_endpoints(self, endpoints: "VoterSet") -> "VoterSet":
-        """Return a copy with any missing endpoints filled in from `endpoints`."""
+    def with_endpoints(self, source: "VoterSet") -> "VoterSet":
+        """Return a copy with any missing endpoints filled in from `source`."""
 
         def with_endpoint(voter: Voter) -> Voter:
-            other = endpoints.find(voter.node_id)
+            other = source.find(voter.node_id)
             if voter.endpoint is not None or other is None or other.endpoint is None:
                 return voter
             return replace(voter, endpoint=other.endpoint)
@@ -150,7 +150,7 @@ def _same(one: Voter, other: Voter | None) -> bool:
     return None in (one.directory_id, other.directory_id) or one.directory_id == other.directory_id
 
 
-def share_majority(one: VoterSet, other: VoterSet) -> bool:
+def majorities_overlap(one: VoterSet, other: VoterSet) -> bool:
     """Whether every majority of one set overlaps every majority of the other.
 
     Two entries are the same voter if their node ids match, unless both have directory ids and those
@@ -169,7 +169,7 @@ configured voters, at offset BOOTSTRAP. The last entry is in effect, whether or 
 committed."""
 
 
-def start_at(history: VoterHistory, start: Offset) -> VoterHistory:
+def truncate_old_entries(history: VoterHistory, start: Offset) -> VoterHistory:
     """Return the history for a log trimmed to `start`, keeping the set in effect at that offset."""
     before = [entry for entry in history[1:] if entry[0] < start]
     later = tuple(entry for entry in history[1:] if entry[0] >= start)

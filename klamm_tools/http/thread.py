@@ -43,7 +43,7 @@ def serving(listener: HttpListener, harness: Harness) -> Iterator[str]:
         thread.join(STOP_S)
 
 
-async def serve_until_closed(harness: Harness, port: int | None = None) -> str:
+async def start_server(harness: Harness, port: int | None = None) -> str:
     """Serve the page and the API until the cluster is closed. Returns the page's address.
 
     Raises:

@@ -65,9 +65,9 @@ def run(arguments: Sequence[str]) -> int:
         patterns = _patterns(parser, options)
         entries_by_pattern = {} if options.list else _entries_by_pattern(parser, options, patterns)
         if options.list:
-            command.request(options, lambda client: _list(client, patterns, options))
+            command.run_with_client(options, lambda client: _list(client, patterns, options))
         elif options.add:
-            command.request(options, lambda client: _add(client, entries_by_pattern))
+            command.run_with_client(options, lambda client: _add(client, entries_by_pattern))
         else:
             _remove(options, entries_by_pattern)
     except KlammError as error:
@@ -340,7 +340,7 @@ def _remove(options: Namespace, entries_by_pattern: EntriesByPattern) -> None:
         if options.force or _confirm(pattern, pattern_entries):
             filters += [AclFilter(*entry) for entry in pattern_entries] or [pattern]
     if filters:
-        command.request(options, lambda client: acls.delete(client, filters))
+        command.run_with_client(options, lambda client: acls.delete(client, filters))
 
 
 def _confirm(pattern: AclFilter, entries: Sequence[AccessControlEntry]) -> bool:

@@ -26,7 +26,7 @@ def run(arguments: Sequence[str]) -> int:
     parser.add_connection()
     options = parser.parse(arguments)
     parser.require(options, "bootstrap-server")
-    command.request(options, print_versions)
+    command.run_with_client(options, print_versions)
     return 0
 
 

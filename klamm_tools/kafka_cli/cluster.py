@@ -31,15 +31,15 @@ def run(arguments: Sequence[str]) -> int:
     _check_options(options)
     try:
         if options.command == "cluster-id":
-            command.request_quorum(options, _print_id)
+            command.run_with_quorum_client(options, _print_id)
         elif options.bootstrap_controller is not None:
-            command.request_quorum(options, _list_controllers)
+            command.run_with_quorum_client(options, _list_controllers)
         elif options.command == "list-endpoints":
-            command.request(options, lambda client: _list_brokers(client, options))
+            command.run_with_client(options, lambda client: _list_brokers(client, options))
         elif options.command == "unregister":
-            command.request(options, lambda client: _unregister(client, options.id))
+            command.run_with_client(options, lambda client: _unregister(client, options.id))
         else:
-            command.request(options, broker_api_versions.print_versions)
+            command.run_with_client(options, broker_api_versions.print_versions)
     except ApiError as error:
         from klamm_tools.admin_client.error_descriptions import java_text
 

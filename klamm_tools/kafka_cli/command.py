@@ -46,10 +46,10 @@ def main(run: Callable[[Sequence[str]], int]) -> None:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:  # The caller has closed it, as with `>&-`.
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - until the end
-    sys.exit(status(run, sys.argv[1:]))
+    sys.exit(run_tool(run, sys.argv[1:]))
 
 
-def status(run: Callable[[Sequence[str]], int], arguments: Sequence[str]) -> int:
+def run_tool(run: Callable[[Sequence[str]], int], arguments: Sequence[str]) -> int:
     """Run a tool, and return its exit status. Prints errors that the tool has not printed itself,
     without a traceback."""
     try:
@@ -68,7 +68,7 @@ def status(run: Callable[[Sequence[str]], int], arguments: Sequence[str]) -> int
     return code
 
 
-def request(
+def run_with_client(
     options: argparse.Namespace,
     work: "Callable[[KafkaClient], Awaitable[T]]",
     limit_s: float | None = None,
@@ -112,10 +112,12 @@ def request(
         sys.exit(FAILED)
 
 
-def request_quorum(options: argparse.Namespace, work: "Callable[[Client], Awaitable[T]]") -> T:
-    """As `request`, but with a client of Klamm's controllers if --bootstrap-controller is set."""
+def run_with_quorum_client(
+    options: argparse.Namespace, work: "Callable[[Client], Awaitable[T]]"
+) -> T:
+    """As `run_with_client`, but with a client of the controllers for --bootstrap-controller."""
     if options.bootstrap_controller is None:
-        return request(options, work)
+        return run_with_client(options, work)
 
     from klamm_tools.admin_client.quorum_by_grpc import GrpcQuorumClient  # gRPC is slow to import.
 

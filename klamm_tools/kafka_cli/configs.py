@@ -48,11 +48,11 @@ def run(arguments: Sequence[str]) -> int:
     work = _alter if options.alter else _describe
     try:
         if options.bootstrap_controller:
-            command.request_quorum(
+            command.run_with_quorum_client(
                 options, lambda client: _alter_at_controller(client, entities, options)
             )
         else:
-            command.request(options, lambda client: work(client, entities, options))
+            command.run_with_client(options, lambda client: work(client, entities, options))
     except ToolError:
         raise
     except KlammError as error:

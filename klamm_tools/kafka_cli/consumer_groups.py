@@ -87,7 +87,7 @@ def run(arguments: Sequence[str]) -> int:
         return 0
     action = next(action for action in ACTIONS if is_set(options, action))
     try:
-        command.request(
+        command.run_with_client(
             options, lambda client: _RUN[action](client, options), options.timeout / 1_000
         )
     except UsageError as error:

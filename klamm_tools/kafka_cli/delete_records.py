@@ -29,7 +29,7 @@ def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     before_offsets = _offsets(options.offset_json_file)
     print("Executing records delete operation")
-    command.request(options, lambda client: _delete(client, before_offsets))
+    command.run_with_client(options, lambda client: _delete(client, before_offsets))
     return 0
 
 

@@ -39,10 +39,10 @@ def run(arguments: Sequence[str]) -> int:
     if options.bootstrap_server is None and options.bootstrap_controller is None:
         raise ToolError("You must specify either --bootstrap-controller or --bootstrap-server.")
     if options.command == "describe":
-        command.request_quorum(options, _describe)
+        command.run_with_quorum_client(options, _describe)
     else:
         levels = _levels(options)
-        command.request_quorum(options, lambda client: _update(client, levels, options))
+        command.run_with_quorum_client(options, lambda client: _update(client, levels, options))
     return 0
 
 

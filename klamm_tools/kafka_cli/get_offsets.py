@@ -40,7 +40,9 @@ def run(arguments: Sequence[str]) -> int:
     try:
         is_wanted = _filter(options)
         timestamp = _timestamp(options.time)
-        command.request(options, lambda client: _print(client, options, is_wanted, timestamp))
+        command.run_with_client(
+            options, lambda client: _print(client, options, is_wanted, timestamp)
+        )
     except KlammError as error:
         command.print_stderr(f"Error occurred: {command.text_of(error)}")
         return command.FAILED

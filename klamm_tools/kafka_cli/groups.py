@@ -25,7 +25,7 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     try:
-        command.request(options, lambda client: _list(client, options))
+        command.run_with_client(options, lambda client: _list(client, options))
     except KlammError as error:
         print(f"Error while executing groups command : {command.text_of(error)}")
         return command.FAILED

@@ -25,7 +25,7 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     partitions = None if options.all_topic_partitions else _partitions(options)
-    results = command.request(options, lambda client: _elect(client, options, partitions))
+    results = command.run_with_client(options, lambda client: _elect(client, options, partitions))
     failed = _print(results, options.election_type.upper())
     if failed:
         raise ToolError(f"{failed} replica(s) could not be elected")

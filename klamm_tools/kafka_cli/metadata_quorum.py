@@ -105,7 +105,7 @@ def _describe(options: Namespace) -> None:
         )
     if options.status and options.human_readable:
         raise ToolError("The option --human-readable is only supported along with --replication")
-    quorum = command.request_quorum(options, describe)
+    quorum = command.run_with_quorum_client(options, describe)
     if options.status:
         print(status(quorum))
     else:
@@ -204,7 +204,7 @@ def _add(options: Namespace) -> None:
         async def add(client: "Client") -> None:
             await add_voter(client, node_id, directory_id, listeners)
 
-        command.request_quorum(options, add)
+        command.run_with_quorum_client(options, add)
     verb = "DRY RUN of adding" if options.dry_run else "Added"
     print(
         f"{verb} controller {node_id} with directory id {format_uuid(directory_id)} and endpoints: "
@@ -288,7 +288,7 @@ def _remove(options: Namespace) -> None:
         async def remove(client: "Client") -> None:
             await remove_voter(client, node_id, directory_id)
 
-        command.request_quorum(options, remove)
+        command.run_with_quorum_client(options, remove)
     verb = "DRY RUN of removing" if options.dry_run else "Removed"
     print(f"{verb} KRaft controller {node_id} with directory id {text}")
 

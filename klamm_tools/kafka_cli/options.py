@@ -67,7 +67,7 @@ class ToolParser(argparse.ArgumentParser):
         self.add_argument(f"--{name}", action="append", metavar="KEY=VALUE", help=text)
 
     def add_connection(self, *, is_required: bool = True) -> None:
-        """Add the options that `command.request` reads."""
+        """Add the options that `command.run_with_client` reads."""
         self.add_argument(
             "--bootstrap-server",
             metavar="HOST:PORT,…",

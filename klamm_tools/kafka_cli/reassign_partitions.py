@@ -53,7 +53,7 @@ def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     action = next(action for action in ACTIONS if is_set(options, action))
     try:
-        command.request(options, lambda client: _RUN[action](client, options))
+        command.run_with_client(options, lambda client: _RUN[action](client, options))
     except KlammError as error:
         from klamm_tools.admin_client.error_descriptions import java_text
 

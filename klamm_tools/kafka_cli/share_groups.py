@@ -63,7 +63,7 @@ def run(arguments: Sequence[str]) -> int:
     options = _parse(parser, arguments)
     action = next(action for action in ACTIONS if is_set(options, action))
     try:
-        command.request(
+        command.run_with_client(
             options, lambda client: _RUN[action](client, options), options.timeout / 1_000
         )
     except UsageError as error:

@@ -47,7 +47,7 @@ def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     action = next(action for action in ACTIONS if is_set(options, action))
     try:
-        command.request(options, lambda client: _RUN[action](client, options))
+        command.run_with_client(options, lambda client: _RUN[action](client, options))
     except KlammError as error:
         print(f"Error while executing topic command : {command.text_of(error)}")
         return command.FAILED

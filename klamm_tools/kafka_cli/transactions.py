@@ -60,7 +60,7 @@ def run(arguments: Sequence[str]) -> int:
     work, action_text = _RUN[options.command]
     _check_options(options)
     try:
-        command.request(options, lambda client: work(client, options))
+        command.run_with_client(options, lambda client: work(client, options))
     except ToolError:
         raise
     except KlammError as error:

@@ -67,7 +67,7 @@ async def delete_topics(harness: Harness, *names: str) -> None:
         check((await client.delete_topics(admin_pb2.DeleteTopicsRequest(topics=topics))).results)
 
 
-async def lack_of_replicas(harness: Harness, topic: str) -> str:
+async def why_writes_fail(harness: Harness, topic: str) -> str:
     """A sentence about the first partition that rejects acks=all writes because too few of its
     replicas are in sync, or about the controllers if they have no majority. Otherwise it is
     empty."""

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from typing import IO, NamedTuple
 
 from klamm.faults.fault import Fault
-from klamm_tools.http.thread import serve_until_closed
+from klamm_tools.http.thread import start_server
 from klamm_tools.local_cluster import applications
 from klamm_tools.sweep import errors
 from klamm_tools.sweep.judgement import describe_run
@@ -55,7 +55,7 @@ def running_cluster(
     `Programs`. The arguments are as for `Cluster`."""
     with Cluster(brokers=brokers, topics=topics, base_port=base_port) as kafka:
         track_reads(kafka)
-        address = kafka.remote.run(serve_until_closed).rstrip("/")
+        address = kafka.remote.run(start_server).rstrip("/")
         variables = applications.servers_variables(kafka.bootstrap_servers)
         yield kafka, {**variables, HTTP_VARIABLE: address}
 

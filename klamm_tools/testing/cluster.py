@@ -377,7 +377,7 @@ class Cluster(ClusterProperties):
         produced = producer.send_all(topic, partition, pairs, TIMEOUT_S, **shared)
         if missing := len(values) - produced.acknowledged:
             # The client reports only a timeout, so look for the underlying cause.
-            cause = self.remote.run(topics.lack_of_replicas, topic)
+            cause = self.remote.run(topics.why_writes_fail, topic)
             error = produced.first_error or f"no response within {TIMEOUT_S:g} s"
             why = f"{cause} ({error})" if cause else error
             raise RuntimeError(f"{missing} records were not acknowledged: {why}")

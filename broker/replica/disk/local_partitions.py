@@ -28,10 +28,10 @@ from broker.replica.directory_state import (
 )
 from broker.replica.disk.checkpoints import Checkpoints, offsets_of
 from broker.replica.disk.log_directory import (
+    FailedPartition,
     LogDirectory,
     OpenedPartition,
     UnknownTopicIdError,
-    UnopenedPartition,
 )
 from broker.replica.disk.loss_detection import LossDetector
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
@@ -254,11 +254,11 @@ class LocalPartitions:
         """
         unused: dict[TopicPartition, _UnusedDirectory] = {}
 
-        def on_unopened(name: TopicPartition, unopened: UnopenedPartition) -> None:
+        def on_open_failed(name: TopicPartition, unopened: FailedPartition) -> None:
             unused[name] = _UnusedDirectory(_state_after_error(unopened.error), unopened.topic_id)
 
         try:
-            logs = self._log_directory.load(config, boot_id, on_unopened)
+            logs = self._log_directory.load(config, boot_id, on_open_failed)
             self._checkpoints.load(logs)
         except (OSError, ResourceShortageError) as error:
             if lacks_descriptor(error):
@@ -352,7 +352,7 @@ class LocalPartitions:
         """Try again to open a log in the state NO_SPACE_TO_OPEN."""
         self._unused[name].state = State.OPENING
         opened = await asyncio.to_thread(self._log_directory.open, name, config)
-        if isinstance(opened, UnopenedPartition):
+        if isinstance(opened, FailedPartition):
             topic_id = opened.topic_id or self.directory(name).topic_id
             self._unused[name] = _UnusedDirectory(_state_after_error(opened.error), topic_id)
             self._log_unusable(name, opened.error)

@@ -104,7 +104,7 @@ class OpenedPartition:
     """The marks that the partition had after it was opened."""
 
 
-class UnopenedPartition(NamedTuple):
+class FailedPartition(NamedTuple):
     """A partition whose log could not be opened. Its directory is unchanged."""
 
     topic_id: TopicId | None
@@ -170,7 +170,7 @@ class LogDirectory:
         self,
         config: TopicConfig,
         boot_id: str = "",
-        on_unopened: Callable[[TopicPartition, UnopenedPartition], None] = lambda name, unopened: (
+        on_open_failed: Callable[[TopicPartition, FailedPartition], None] = lambda name, unopened: (
             None
         ),
     ) -> dict[TopicPartition, OpenedPartition]:
@@ -179,8 +179,8 @@ class LogDirectory:
         `boot_id` identifies this boot of the machine. If the last process had the same boot id,
         none of the records that it wrote can be missing.
 
-        Partitions that were being deleted are removed. `on_unopened` is called for each directory
-        whose log cannot be opened.
+        Partitions that were being deleted are removed. `on_open_failed` is called for each
+        directory whose log cannot be opened.
 
         Raises:
             OSError, ResourceShortageError: The directory cannot be read, or too many files are
@@ -213,12 +213,12 @@ class LogDirectory:
                     self._flushed_lines[entry] = line
                     continue
             opened = self.open(name, config)
-            if isinstance(opened, UnopenedPartition):
+            if isinstance(opened, FailedPartition):
                 error = opened.error
                 if lacks_descriptor(error):
                     raise error  # With some logs missing, the broker would report them as lost.
                 _log.error("failed to open log", partition=name, error=error, help=_UNREADABLE_HELP)
-                on_unopened(name, opened)
+                on_open_failed(name, opened)
             elif opened is None:
                 self.checkpoint_files.forget_recovery_point(name)
             else:
@@ -253,15 +253,15 @@ class LogDirectory:
 
     def open(
         self, name: TopicPartition, config: TopicConfig
-    ) -> OpenedPartition | UnopenedPartition | None:
+    ) -> OpenedPartition | FailedPartition | None:
         """Open and check the log of one partition. Returns None if the directory has neither a
         topic id nor records, as after a crash while it was created."""
         topic_id = None
         try:
             topic_id = self._identify(name)
-            return None if topic_id is None else self._load_checked(name, topic_id, config)
+            return None if topic_id is None else self._recover_log(name, topic_id, config)
         except (OSError, StorageError) as error:
-            return UnopenedPartition(topic_id, error)
+            return FailedPartition(topic_id, error)
 
     def _remove_leftover(self, path: Path) -> None:
         """Delete what the last process left behind of a deleted partition."""
@@ -301,7 +301,7 @@ class LogDirectory:
         self._write(path, PARTITION_METADATA, _encode_partition_metadata(name, topic_ids[0]))
         return topic_ids[0]
 
-    def _load_checked(
+    def _recover_log(
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
     ) -> OpenedPartition:
         path = self._path(name)

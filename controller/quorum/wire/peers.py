@@ -244,7 +244,7 @@ class GrpcPeers:
     def links(self) -> Links:
         """Return the state of the outgoing connections."""
         return Links(
-            pinged=[peer.node_id for peer in self._peers.values() if peer.has_pings],
+            responsive=[peer.node_id for peer in self._peers.values() if peer.has_pings],
             silent=self.silent(),
             disconnected=self.unreachable(),
         )
@@ -257,12 +257,12 @@ class GrpcPeers:
             if asyncio.get_running_loop().time() - seen_s < FOREIGN_EXPIRY_S
         )
 
-    def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
+    def leader_in_lower_epoch(self) -> tuple[NodeId, Epoch] | None:
         """The leader and epoch that other voters follow, if that epoch is earlier than ours.
 
         This is only momentary if they accept this node as a voter.
         """
-        leaders = (peer.earlier_leader for peer in self._peers.values())
+        leaders = (peer.leader_in_lower_epoch for peer in self._peers.values())
         return next(filter(None, leaders), None)
 
     def send(self, effect: SendRequest) -> None:
@@ -548,7 +548,7 @@ class _Peer:
         """Whether the tasks that try the voter's other addresses have been started."""
         self._accepted_s = -inf
         """When the peer last accepted a fetch."""
-        self.earlier_leader: tuple[NodeId, Epoch] | None = None
+        self.leader_in_lower_epoch: tuple[NodeId, Epoch] | None = None
         """The leader and epoch that the peer last reported, if its epoch is older than ours.
 
         Only responses to unary calls update this.
@@ -566,7 +566,9 @@ class _Peer:
                     response.leader, endpoint_from_wire(wire_response.leader_endpoint)
                 )
             has_earlier_leader = response.leader != NO_NODE and response.epoch < request.epoch
-            self.earlier_leader = (response.leader, response.epoch) if has_earlier_leader else None
+            self.leader_in_lower_epoch = (
+                (response.leader, response.epoch) if has_earlier_leader else None
+            )
             self._is_denied = False
             self._post(ResponseReceived(self.node_id, request, response))
         except grpc.aio.AioRpcError as error:

@@ -21,7 +21,7 @@ class Links:
 
     fetching: Collection[NodeId] = ()
     """The controllers that have a fetch stream open to this controller."""
-    pinged: Collection[NodeId] = ()
+    responsive: Collection[NodeId] = ()
     """The controllers that respond to this controller's pings."""
     silent: Collection[NodeId] = ()
     """The controllers that have neither responded nor fetched since a ping or call timed out."""
@@ -56,7 +56,7 @@ def reachable_controllers(state: RaftState, links: Links, now_ms: int) -> dict[N
         return {replica.node_id: False for replica in state.role.progress} | dict.fromkeys(
             heard, True
         )
-    known = dict.fromkeys(links.pinged, True)
+    known = dict.fromkeys(links.responsive, True)
     if state.leader != NO_NODE:
         known[state.leader] = True
     known |= dict.fromkeys((*links.disconnected, *links.silent), False)

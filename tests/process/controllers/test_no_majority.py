@@ -42,7 +42,7 @@ def check_advice(cluster: Running, message: str) -> None:
 
 def test_kafka_metadata_quorum(cluster: Running, capsys: pytest.CaptureFixture[str]) -> None:
     words = ["--bootstrap-server", cluster.bootstrap_servers, "describe", "--status"]
-    assert command.status(metadata_quorum.run, words) == 1
+    assert command.run_tool(metadata_quorum.run, words) == 1
     check_advice(cluster, capsys.readouterr().err)
 
 

@@ -40,7 +40,7 @@ def run(kafka: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.
         if not any(word.startswith("--bootstrap") for word in words):
             words += ["--bootstrap-server", kafka.bootstrap_servers]
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin.encode())))
-        found = command.status(
+        found = command.run_tool(
             import_module(f"klamm_tools.kafka_cli.{name.replace('-', '_')}").run, words
         )
         said = "".join(capsys.readouterr())

@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import Producer
 from kafka.partitioner import murmur2
 
-from klamm_tools.http.thread import serve_until_closed
+from klamm_tools.http.thread import start_server
 from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
@@ -35,7 +35,7 @@ def test_a_key_goes_to_javas_partition_by_every_way_in(kafka: Cluster) -> None:
         timeout=PROCESSES_S,
         check=True,
     )
-    url = kafka.remote.run(serve_until_closed, 0)
+    url = kafka.remote.run(start_server, 0)
     with httpx.Client(base_url=f"{url}v3", timeout=PROCESSES_S) as rest:
         cluster_id = rest.get("/clusters").json()["data"][0]["cluster_id"]
         value = {"type": "STRING", "data": "REST"}

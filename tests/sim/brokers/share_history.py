@@ -7,7 +7,7 @@ but not when the broker has handled it.
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from broker.groups.share_records import DeliveriesValue
+from broker.groups.share_records import SharePartitionStateValue
 from broker.shares.deliveries import FINISHED_STATES, RecordState
 from klamm.common.ids import NodeId
 from tests.sim.brokers.applications import IN
@@ -112,7 +112,7 @@ class History:
         self.accepted(offset)
         self.rejected_s[offset] = self._deliveries[offset][0].asked_s
 
-    def check(self, stored: DeliveriesValue) -> None:
+    def check(self, stored: SharePartitionStateValue) -> None:
         """Compare the stored state with the records that were accepted.
 
         Raises:

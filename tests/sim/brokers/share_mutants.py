@@ -8,7 +8,7 @@ from typing import Any
 from broker.coordination.result import CoordinatorResult
 from broker.groups.assignors import TopicIdPartition
 from broker.groups.share import ShareGroup
-from broker.groups.share_records import DELIVERIES, DeliveriesValue, key_of
+from broker.groups.share_records import SHARE_PARTITION_STATE, SharePartitionStateValue, key_of
 from broker.replica.partition import Partition as Replica
 from broker.shares import reading, share_partition
 from broker.shares.deliveries import Deliveries, OffsetRun, RecordState
@@ -38,9 +38,11 @@ async def _only_the_start(self: ShareStateClient, *partition: Any) -> StoredDeli
 
 
 def _of_any_leader(
-    self: ShareGroup, partition: TopicIdPartition, value: DeliveriesValue
+    self: ShareGroup, partition: TopicIdPartition, value: SharePartitionStateValue
 ) -> CoordinatorResult[bool]:
-    return CoordinatorResult([self._record(DELIVERIES, key_of(partition), value)], response=True)
+    return CoordinatorResult(
+        [self._record(SHARE_PARTITION_STATE, key_of(partition), value)], response=True
+    )
 
 
 def _without_locks(self: Deliveries, *read: Any) -> Iterator[OffsetRun]:

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING
 from controller.raft.membership import current_voters
 from controller.raft.messages import FetchRequest, Request, VoteRequest
 from controller.raft.state import Leader, RaftState, SavedState
-from controller.raft.voters import VoterSet, share_majority, voters_at
+from controller.raft.voters import VoterSet, majorities_overlap, voters_at
 from klamm.common.ids import NodeId, OffsetAndEpoch
 from tests.sim.quorum.disk import Batch, Disk, Entry
 
@@ -178,7 +178,7 @@ class Invariants:
         end, before = [(-1, node.config.voters), *node.disk.voters()][-1]
         assert end < len(self.committed), f"node {node.id} changes {before.ids} at {end} too soon"
         assert node.state.epoch in self.commit_epochs, f"node {node.id} has committed nothing yet"
-        assert share_majority(before, voters), f"{before.ids} and {voters.ids}"
+        assert majorities_overlap(before, voters), f"{before.ids} and {voters.ids}"
 
     def _durable_at_majority(
         self, node: "Node", offset: int, ids: tuple[NodeId, ...], lost: int = 0

@@ -55,7 +55,7 @@ class FakeQuorum(Quorum):
     unreachable: tuple[Peer, ...] = ()
     foreign: tuple[Peer, ...] = ()
     silent: tuple[Peer, ...] = ()
-    earlier_leader: tuple[NodeId, Epoch] | None = None
+    leader_in_lower_epoch: tuple[NodeId, Epoch] | None = None
 
     def __init__(self) -> None:
         self.machine: StateMachine | None = None

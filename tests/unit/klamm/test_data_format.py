@@ -126,7 +126,7 @@ def test_neither_role_is_started_or_formatted_beside_older_data(
     with pytest.raises(FormatError, match=EARLIER):
         server.commands(read_file(config))
     for words in (["info"], ["format", "-t", "c"], ["format", "-t", "c", "--ignore-formatted"]):
-        assert command.status(storage.run, [*words, "-c", str(config)]) == 1
+        assert command.run_tool(storage.run, [*words, "-c", str(config)]) == 1
         assert EARLIER in "".join(capsys.readouterr())
     assert tree(tmp_path) == before
 
@@ -135,7 +135,7 @@ def test_a_volume_that_had_both_roles_is_accepted_for_one(tmp_path: Path) -> Non
     """Its top meta.properties is only a mark, and has no format."""
     config = tmp_path / "server.properties"
     config.write_text(f"{BOTH}\nlog.dirs={tmp_path}/data\n")
-    assert command.status(storage.run, ["format", "-t", "c", "-c", str(config)]) == 0
+    assert command.run_tool(storage.run, ["format", "-t", "c", "-c", str(config)]) == 0
     config.write_text(config.read_text().replace("broker,controller", "controller"))
     assert list(server.commands(read_file(config))) == ["controller"]
 

@@ -11,7 +11,7 @@ from broker.groups import group_records
 from broker.groups.assignors import assign_shared
 from broker.groups.group import Client, GroupContext, GroupLimits, GroupState
 from broker.groups.share import ShareGroup, validate
-from broker.groups.share_records import NO_START_OFFSET, DeliveriesValue
+from broker.groups.share_records import NO_START_OFFSET, SharePartitionStateValue
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.messages.share_group_heartbeat import (
     ShareGroupHeartbeatRequest,
@@ -87,7 +87,7 @@ def test_members_get_their_partitions_when_they_have_changed() -> None:
 def test_a_group_survives_its_coordinator() -> None:
     coordinator = Coordinator()
     epoch = coordinator.heartbeat("one", 0, "a", "b").member_epoch
-    value = DeliveriesValue(
+    value = SharePartitionStateValue(
         leader_epoch=4, start_offset=7, state_batches=[StateBatch(first_offset=9, last_offset=12)]
     )
     coordinator.carry_out(coordinator.group.write_deliveries((A, 0), value))
@@ -146,7 +146,7 @@ def test_only_the_latest_leader_stores_deliveries() -> None:
     coordinator.heartbeat("one", 0, "a")
     coordinator.carry_out(coordinator.group.read_deliveries((A, 0), 5))
     with pytest.raises(ApiError, match="FENCED_LEADER_EPOCH"):
-        coordinator.group.write_deliveries((A, 0), DeliveriesValue(leader_epoch=4))
+        coordinator.group.write_deliveries((A, 0), SharePartitionStateValue(leader_epoch=4))
     with pytest.raises(ApiError, match="UNKNOWN_TOPIC_OR_PARTITION"):
         coordinator.group.read_deliveries((B, 0), 5)
 
@@ -172,7 +172,7 @@ def test_what_leaders_know_is_void_when_offsets_are_altered() -> None:
     coordinator.carry_out(coordinator.group.alter_offsets({(A, 0): 3}))
     assert coordinator.group.deliveries[A, 0].start_offset == 3
     with pytest.raises(ApiError, match="FENCED_STATE_EPOCH"):
-        coordinator.group.write_deliveries((A, 0), DeliveriesValue(leader_epoch=4))
+        coordinator.group.write_deliveries((A, 0), SharePartitionStateValue(leader_epoch=4))
 
 
 @pytest.mark.parametrize(("members", "count"), [(1, 3), (2, 3), (3, 2), (5, 2), (4, 4), (7, 1)])

@@ -239,7 +239,7 @@ async def test_producers_of_another_history_are_forgotten(
     if leaders_log == "emptied":
         await two.delete_all()
     elif leaders_log == "reset":
-        two.partition.storage.start_at(end_offset)
+        two.partition.storage.truncate_fully_and_start_at(end_offset)
     await one.restart(end, elected)
     one.catch_up_with(two)
     assert one.partition.log_start_offset == two.partition.log_start_offset

@@ -346,7 +346,7 @@ async def test_expired_segments_do_not_take_the_files_of_a_new_log_with_them() -
     partition = broker.partition
     partition.delete_before(Offset(8))
     expired = partition.expire()
-    partition.storage.start_at(Offset(0))
+    partition.storage.truncate_fully_and_start_at(Offset(0))
     records = batch(b"new")
     partition.storage.append(records, assign_offsets(records, Offset(0), Epoch(1)))
     expiry._remove_segments(partition, expired)

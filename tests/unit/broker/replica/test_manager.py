@@ -447,6 +447,6 @@ async def test_producers_expire_after_the_time_that_is_set_now(replicas: Replica
     ticking = asyncio.create_task(maintenance.tick([held], replicas.config, held._context))
     replicas.config.dynamic.update({"producer.id.expiration.ms": "1"})
     await asyncio.sleep(0)
-    replicas.clock.now_ms += maintenance.EXPIRE_PRODUCERS_MS
+    replicas.clock.now_ms += maintenance.PRODUCER_EXPIRATION_CHECK_INTERVAL_MS
     await wait_until(lambda: not held.producers.table)
     ticking.cancel()

@@ -222,7 +222,7 @@ async def test_a_follower_copies_new_records_at_offsets_that_it_had_deleted(
         held.delete_before(Offset(deleted_before))
         expire(held)
         if not knows_epoch:  # As after a reset to a leader's start.
-            held.storage.start_at(Offset(deleted_before))
+            held.storage.truncate_fully_and_start_at(Offset(deleted_before))
         elected = partition_image(leader=TWO, leader_epoch=2, partition_epoch=2, isr=(TWO,))
         elected = elected._replace(unclean_epoch=Epoch(2))
         two.publish(elected)

@@ -125,7 +125,7 @@ async def test_reconnecting_to_the_wrong_node_is_not_logged_each_time(
 
         try:
             for _ in range(3):
-                await wait_until(lambda: dead in peers.links().pinged)
+                await wait_until(lambda: dead in peers.links().responsive)
                 await be_refused()
         finally:
             await peers.close()

@@ -11,7 +11,7 @@ from controller.raft.voters import (
     RemoveVoter,
     ReplicaKey,
     VoterSet,
-    share_majority,
+    majorities_overlap,
 )
 from klamm.common.ids import NodeId
 from tests.unit.controller.raft.voter_changes import member_with_disk
@@ -24,7 +24,9 @@ def check(world: RaftWorld) -> None:
         assert state.voter_history[1:] == replayed, f"{node}: its voters are not those in its log"
         sets = [voters for _, voters in state.voter_history]
         for one, two in pairwise(sets):
-            assert share_majority(one, two), f"{node}: {one.ids} and {two.ids} share no majority"
+            assert majorities_overlap(one, two), (
+                f"{node}: {one.ids} and {two.ids} share no majority"
+            )
 
 
 @given(st.sets(st.integers(0, 9), min_size=1, max_size=9), st.integers(0, 9))
@@ -34,9 +36,9 @@ def test_sets_that_differ_by_one_voter_have_overlapping_majorities(
     one = VoterSet(tuple(map(member_with_disk, sorted(nodes))))
     if other in nodes:
         if len(nodes) > 1:
-            assert share_majority(one, one.without_voter(NodeId(other)))
+            assert majorities_overlap(one, one.without_voter(NodeId(other)))
     else:
-        assert share_majority(one, one.with_voter(member_with_disk(other)))
+        assert majorities_overlap(one, one.with_voter(member_with_disk(other)))
 
 
 @given(
@@ -55,16 +57,16 @@ def test_overlapping_majorities_are_recognised(one: dict[int, int], two: dict[in
         return VoterSet(tuple(member_with_disk(node, nodes[node]) for node in sorted(nodes)))
 
     by_hand = all(a & b for a in majorities(one) for b in majorities(two))
-    assert share_majority(voters(one), voters(two)) is by_hand
+    assert majorities_overlap(voters(one), voters(two)) is by_hand
 
 
 def test_replacing_a_disk_in_one_step_would_leave_disjoint_majorities() -> None:
     """Therefore a disk is replaced by a removal and an addition."""
     old = VoterSet(tuple(map(member_with_disk, (1, 2, 3))))
     new = VoterSet((member_with_disk(1), member_with_disk(2), member_with_disk(3, 33)))
-    assert not share_majority(old, new)
-    assert share_majority(old, old.without_voter(NodeId(3)))
-    assert share_majority(old.without_voter(NodeId(3)), new)
+    assert not majorities_overlap(old, new)
+    assert majorities_overlap(old, old.without_voter(NodeId(3)))
+    assert majorities_overlap(old.without_voter(NodeId(3)), new)
 
 
 def test_one_voter_becomes_five_and_one_again() -> None:

@@ -36,7 +36,7 @@ from controller.raft.state import (
     check_quorum_deadline_ms,
 )
 from controller.raft.step import step
-from controller.raft.voters import BOOTSTRAP, VoterHistory, start_at, voters_at
+from controller.raft.voters import BOOTSTRAP, VoterHistory, truncate_old_entries, voters_at
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from tests.unit.controller.raft.voter import (
     EPOCH,
@@ -132,10 +132,15 @@ def test_the_voters_at_any_offset() -> None:
     history: VoterHistory = tuple((Offset(at), voters) for at, voters in sets.items())
     for end, offset in ((0, -1), (3, -1), (4, 3), (7, 3), (8, 7), (10, 9)):
         assert voters_at(history, Offset(end)) == sets[offset], end
-    kept = start_at(history, Offset(8))
+    kept = truncate_old_entries(history, Offset(8))
     assert [offset for offset, _ in kept] == [BOOTSTRAP, 7, 9]
     assert all(voters_at(kept, Offset(end)) == voters_at(history, Offset(end)) for end in (8, 10))
-    assert [offset for offset, _ in start_at(history, Offset(7))] == [BOOTSTRAP, 3, 7, 9]
+    assert [offset for offset, _ in truncate_old_entries(history, Offset(7))] == [
+        BOOTSTRAP,
+        3,
+        7,
+        9,
+    ]
 
 
 # ── the leader ───────────────────────────────────────────────────────────────────────────────

@@ -93,7 +93,7 @@ async def test_a_removed_voter_in_a_later_epoch_says_why_it_is_not_ready() -> No
     message."""
     quorum = FakeQuorum()
     serving = Readiness(quorum, FakeMetadata(), Health())
-    quorum.earlier_leader = (NodeId(2), Epoch(7))
+    quorum.leader_in_lower_epoch = (NodeId(2), Epoch(7))
     why = "the others follow controller 2 in epoch 7, and do not accept controller 1 as a voter"
     assert any(reason.text.startswith(why) for reason in serving.not_ready())
     quorum.elect(3)

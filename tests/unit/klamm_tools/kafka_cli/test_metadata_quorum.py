@@ -71,7 +71,7 @@ def test_the_new_controller_is_described_by_its_own_files(
     (tmp_path / "meta.properties").write_text("version=1\ndirectory.id=AAAAAAAAAAAAAAAAAAAAAQ\n")
     options = ["--bootstrap-server", "h:1", "--command-config", str(config)]
 
-    assert command.status(metadata_quorum.run, [*options, "add-controller", "--dry-run"]) == 0
+    assert command.run_tool(metadata_quorum.run, [*options, "add-controller", "--dry-run"]) == 0
     assert capsys.readouterr().out == (
         "DRY RUN of adding controller 4 with directory id AAAAAAAAAAAAAAAAAAAAAQ and endpoints: "
         "CONTROLLER://localhost:9093\n"

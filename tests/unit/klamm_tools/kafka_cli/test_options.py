@@ -73,10 +73,10 @@ def test_an_option_has_an_effect_or_is_refused_or_warned_of(
 ) -> None:
     name, *words = line.split()
     (entry,) = entry_points(group="console_scripts", name=name)
-    monkeypatch.setattr(command, "request", _reach)
+    monkeypatch.setattr(command, "run_with_client", _reach)
 
     def is_silent(*more: str) -> bool:
-        status = command.status(
+        status = command.run_tool(
             import_module(entry.module).run, ["--bootstrap-server", "h:1", *words, *more]
         )
         return "has no effect" not in capsys.readouterr().err and status == REACHED

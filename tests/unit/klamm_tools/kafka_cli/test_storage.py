@@ -30,7 +30,7 @@ def configured(directory: Path, roles: str) -> Path:
 
 
 def run(*arguments: object) -> int:
-    return command.status(storage.run, [str(argument) for argument in arguments])
+    return command.run_tool(storage.run, [str(argument) for argument in arguments])
 
 
 def test_a_node_takes_the_cluster_id_from_its_formatted_directory(config: Path) -> None:
