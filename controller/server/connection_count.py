@@ -25,7 +25,11 @@ CLEAR_RATIO = 0.7
 
 
 def by_host(port: int) -> Counter[str]:
-    """The number of this process's accepted connections on a port, by the peer's IP address."""
+    """The number of this process's accepted connections on a port, by the peer's IP address.
+
+    Raises:
+        OSError: Counting needs a file descriptor too, and there is none left.
+    """
     hosts = Counter[str]()
     for descriptor in _descriptors():
         with suppress(OSError):  # Not a socket, not connected, or just closed.
@@ -44,9 +48,12 @@ async def warn_near_limit(port: int, limit: int) -> None:
     is_near = False
     while True:
         await asyncio.sleep(INTERVAL_S)
-        if not is_near and len(_descriptors()) < WARN_RATIO * limit:
+        try:
+            if not is_near and len(_descriptors()) < WARN_RATIO * limit:
+                continue
+            hosts = by_host(port)
+        except OSError:  # The count is unknown, so a warning stays in force.
             continue
-        hosts = by_host(port)
         if not is_near and hosts.total() >= WARN_RATIO * limit:
             is_near = True
             ((host, count),) = hosts.most_common(1)
@@ -64,7 +71,4 @@ async def warn_near_limit(port: int, limit: int) -> None:
 
 
 def _descriptors() -> list[int]:
-    try:
-        return [int(name) for name in os.listdir("/dev/fd")]
-    except OSError:  # Listing needs a file descriptor too, and there may be none left.
-        return []
+    return [int(name) for name in os.listdir("/dev/fd")]
