@@ -24,7 +24,7 @@ class SeededSessions(FetchSessions):
 
     def begin(self, request: FetchRequest, **options: Any) -> FetchSession:
         rng = self._of_followers if options["replica_id"] >= 0 else self._of_consumers
-        self._draw = rng.randrange
+        self._random_below = rng.randrange
         return super().begin(request, **options)
 
 
