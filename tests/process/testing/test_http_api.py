@@ -78,7 +78,7 @@ def test_a_killed_leader_is_replaced(api: httpx.Client) -> None:
     assert api.post("/wait", json={"topic": "orders", "leader_not": leader}).status_code == 204
     assert api.get("/topics/orders").json()[0]["leader"] != leader
     assert any(f"{leader} killed" in line for line in api.get("/timeline").json())
-    lost = f"{leader.replace('-', ' ')} disconnected"
+    lost = f"{leader} disconnected"
     why = {fact["field"]: fact["decision"] for fact in api.get("/why/orders/0").json()}
     assert (why["leader"]["what"], why["replicas"]["request"]) == (lost, "CreateTopics")
     assert api.get("/why/orders/1").status_code == 404
@@ -93,8 +93,10 @@ def test_the_timeline_has_what_commands_do_to_nodes(api: httpx.Client, directory
     for command in ("kill", "start", "pause", "resume", "stop"):
         assert klamm(command, "broker-2", "--dir", directory)[0] == 0
     lines = api.get("/timeline", params={"since": began_s}).json()
-    actions = [line.split()[-1] for line in lines if line.split()[1] == "broker-2"]
-    assert actions == ["killed", "started", "paused", "resumed", "stopped"]
+    expected = ["killed", "started", "paused", "resumed", "stopped"]
+    events = [line.split()[-1] for line in lines if line.split()[1] == "broker-2"]
+    # The other events are the controller's reactions, such as "disconnected".
+    assert [event for event in events if event in expected] == expected
 
 
 def test_a_node_is_cut_off_until_the_cut_is_deleted(api: httpx.Client) -> None:
