@@ -112,7 +112,12 @@ class Broker:
         return partition
 
     async def verify(
-        self, _: str, producer: ProducerEpoch, names: Iterable[TopicPartition], *, adds: bool
+        self,
+        _: str,
+        producer: ProducerEpoch,
+        names: Iterable[TopicPartition],
+        *,
+        adds_partitions: bool,
     ) -> VerificationResults:
         return dict.fromkeys(
             names, last_marker_offset(self.partition.producers.table, producer.producer_id)
