@@ -1,9 +1,9 @@
 """Busy clients take turns, so that others need not wait long."""
 
 import asyncio
-import hashlib
 import socket
 import ssl
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -32,6 +32,10 @@ from tests.unit.broker.listener.live import (
 BUSY = 40
 """The number of clients. Each has more pending requests than are handled during the test."""
 
+REQUEST_S = TIME_SLICE_S / 10
+"""How long a request occupies the event loop. With a fixed amount of work instead, a faster machine
+would fit more requests into each of the time slices that a login needs."""
+
 
 @pytest.mark.slow
 async def test_busy_clients_do_not_delay_others() -> None:
@@ -40,7 +44,9 @@ async def test_busy_clients_do_not_delay_others() -> None:
     def handle(services: Any, context: Any, request: Any) -> Any:
         nonlocal handled
         handled += 1
-        hashlib.pbkdf2_hmac("sha256", b"", b"", 1_000)  # Takes about 0.3 ms on the event loop.
+        end_s = time.monotonic() + REQUEST_S
+        while time.monotonic() < end_s:
+            pass
         return answer(request.key)
 
     handlers = {
