@@ -103,7 +103,7 @@ class Faults:
                 if command.is_recording:
                     api = replace(api, handle=partial(self._handle_and_record, api))
                 api = api if self._authorizer is None else with_authorization(api, self._authorizer)
-            if command.reports_read_starts and api.key is ApiKey.FETCH:
+            if command.notices_reads and api.key is ApiKey.FETCH:
                 api = replace(api, handle=partial(self._handle_and_report_reads, api.handle))
             if command.watches_sessions and api.key in SESSION_APIS:
                 api = replace(api, handle=partial(self._sessions.handle, api.handle))

@@ -9,9 +9,9 @@ from klamm.faults import messages
 from klamm.faults.messages import (
     LINE_BYTES_MAX,
     AdvanceTime,
-    DescribeShareRecords,
     Done,
     EndSessions,
+    Look,
     Proceed,
     Rebalance,
     SetFaults,
@@ -117,7 +117,7 @@ class FaultLink:
             case EndSessions() | Rebalance():
                 self._command_tasks.add(task := asyncio.create_task(self._carry_out(message)))
                 task.add_done_callback(self._command_tasks.discard)
-            case DescribeShareRecords():
+            case Look():
                 self.send(Done(message.number, tuple(self._list_unfinished(message.group))))
             case SetFaults():
                 self._apply(message)

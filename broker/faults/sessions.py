@@ -75,7 +75,7 @@ class Sessions:
         if session.group in self._pending_notifications:
             notified, command = self._pending_notifications.pop(session.group)
             notified.set_result(None)
-            if command.fetched_topics:
+            if command.fetched:
                 return _handle_after_delay(handle, services, context, request)
         return handle(services, context, request)
 
@@ -89,9 +89,7 @@ class Sessions:
     async def _rebalance(self, command: Rebalance) -> int:
         member_count = 0
         notifications = []
-        topics = command.fetched_topics or set(self._services.image.topics.by_name) - set(
-            command.produced_topics
-        )
+        topics = command.fetched or set(self._services.image.topics.by_name) - set(command.written)
         for partition in self._services.groups.partitions.loaded():
             for group_id, entry in list(partition.groups.items()):
                 if not _is_selected(entry, command, topics):
@@ -99,7 +97,7 @@ class Sessions:
                 member_count += len(entry.group.members)
                 with suppress(KlammError):  # The write failed, so the group gets a new coordinator.
                     _revoke_partitions(partition, entry, expels=command.expels)
-                if command.fetched_topics or command.produced_topics:
+                if command.fetched or command.written:
                     notifications.append(asyncio.get_running_loop().create_future())
                     self._pending_notifications[group_id] = notifications[-1], command
         if notifications:
@@ -109,7 +107,7 @@ class Sessions:
                 for key, pending in self._pending_notifications.items()
                 if pending[1] is not command
             }
-            if command.produced_topics:
+            if command.written:
                 await asyncio.sleep(CLIENT_REACTION_S)
         return member_count
 

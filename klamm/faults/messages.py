@@ -6,7 +6,7 @@ Each message is one line of JSON: its fields, and `type`, the name of its class.
       ── Hello ─────────────────────────────────────▶   first of all
       ◀── AdvanceTime (if time was added), SetFaults ─   before the broker serves clients
 
-      ◀── a Command: SetFaults, AdvanceTime, … ───────   at any time
+      ◀── a Command: SetFaults, AdvanceTime, Look, … ─   at any time
       ── Done ──────────────────────────────────────▶   when the command is carried out
 
       ── Matched ───────────────────────────────────▶   a request matches a fault
@@ -39,7 +39,7 @@ class SetFaults:
     """The callers that get no responses: names of brokers, or "clients"."""
     is_recording: bool = False
     """Whether the broker sends a `RecordedRequest` for each request of a client."""
-    reports_read_starts: bool = False
+    notices_reads: bool = False
     """Whether the broker sends a `ReadStart` when a client begins to read a partition."""
     watches_sessions: bool = False
     """Whether the broker tracks the connections of group members and transactional producers."""
@@ -62,7 +62,7 @@ class AdvanceTime:
 
 
 @dataclass(frozen=True, slots=True)
-class DescribeShareRecords:
+class Look:
     """Asks for the records that were delivered to a share group but are not finished yet."""
 
     number: int
@@ -89,10 +89,10 @@ class Rebalance:
     """The group's id. Empty for all groups, except those of a test's own consumers."""
     expels: bool
     """Whether the members are removed from the group, as after their session timeout."""
-    fetched_topics: tuple[str, ...] = ()
+    fetched: tuple[str, ...] = ()
     """The topics of a Fetch response that is waiting for `Done`. Only groups that subscribe to one
     of them are affected, and `Done` is sent just before their next heartbeat is answered."""
-    produced_topics: tuple[str, ...] = ()
+    written: tuple[str, ...] = ()
     """The topics of a Produce request that is waiting for `Done`. Only groups that subscribe to
     some other topic are affected, and `Done` is sent just after their next heartbeat is
     answered."""
@@ -128,7 +128,7 @@ class Done:
     number: int
     """The command's number."""
     records: tuple[recorded.SharedRecords, ...] = ()
-    """The result of `DescribeShareRecords`."""
+    """The result of `Look`."""
     members: int = 0
     """The result of `Rebalance`: how many members it has affected."""
 
@@ -145,11 +145,11 @@ class Matched:
     """The records or committed offsets that the request would write."""
     group: str = ""
     """The request's group id, if it has one."""
-    fetched_topics: tuple[str, ...] = ()
+    fetched: tuple[str, ...] = ()
     """The topics of the records in the response to a Fetch."""
 
 
-Command = SetFaults | AdvanceTime | DescribeShareRecords | EndSessions | Rebalance
+Command = SetFaults | AdvanceTime | Look | EndSessions | Rebalance
 ToBroker = Command | Proceed
 ToService = Hello | Done | Matched | recorded.RecordedRequest | recorded.ReadStart
 

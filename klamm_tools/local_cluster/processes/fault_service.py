@@ -80,7 +80,7 @@ class _Broker:
         self.pending: dict[int, messages.Command] = {}
         """The commands that the broker has not confirmed yet, by their numbers."""
         self.share_records: Sequence[recorded.SharedRecords] = ()
-        """The broker's response to the latest `DescribeShareRecords`."""
+        """The broker's response to the latest `Look`."""
 
     def send(self, message: messages.ToBroker) -> None:
         if not isinstance(message, messages.Proceed):
@@ -373,7 +373,7 @@ class FaultService:
             TimeoutError: A broker does not respond in time.
         """
         async with self._advance_lock:
-            number = self._send(lambda number, _: messages.DescribeShareRecords(number, group))
+            number = self._send(lambda number, _: messages.Look(number, group))
             await self._wait_for_confirmations(number, "respond")
             reported = [
                 records for broker in self._unpaused_brokers() for records in broker.share_records
@@ -425,7 +425,7 @@ class FaultService:
                     broker.send(self._added_time(next(self._command_numbers), None))
                 broker.send(self._state(next(self._command_numbers), broker.name))
             case messages.Done():
-                if isinstance(broker.pending.pop(message.number), messages.DescribeShareRecords):
+                if isinstance(broker.pending.pop(message.number), messages.Look):
                     broker.share_records = message.records
                 if message.number in self._rebalanced_members:
                     self._rebalanced_members[message.number] += message.members
@@ -493,11 +493,11 @@ class FaultService:
                 await self.rebalance(
                     matched.group,
                     expels=fault.then == MEMBER_EXPELLED,
-                    fetched_topics=matched.fetched_topics,
+                    fetched_topics=matched.fetched,
                     written_topics=written_topics,
                 )
             proceed()
-        elif matched.fetched_topics:
+        elif matched.fetched:
             proceed()
             await asyncio.sleep(messages.CLIENT_REACTION_S)
             self.interrupt_applications(number)

@@ -19,9 +19,9 @@ SHARED = SharedRecords(topic="t", partition=0, first=1, last=2, state="acquired"
 EXAMPLES: list[messages.ToBroker | messages.ToService] = [
     messages.SetFaults(1, {3: LOST}, ("clients",), is_recording=True),
     messages.EndSessions(2),
-    messages.Rebalance(3, "", expels=True, fetched_topics=("orders",)),
+    messages.Rebalance(3, "", expels=True, fetched=("orders",)),
     messages.AdvanceTime(2, AddedTime().plus(10, 5), AddedTime(), None),
-    messages.DescribeShareRecords(3, "two\nlines"),
+    messages.Look(3, "two\nlines"),
     messages.Proceed(4, happens=True),
     messages.Hello("broker-1"),
     messages.Done(3, (SHARED,)),
