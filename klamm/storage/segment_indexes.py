@@ -77,7 +77,7 @@ class SegmentIndexes:
         self.may_have_fillers = False
         """If False, there are no fillers among the file's `verified` batches."""
         self.unsynced = False
-        """The index files were written, but not synced."""
+        """The index files may have been written since they were synced."""
         self._files = files
         self._log_file = log_file
         self._base_offset = log_file.base_offset
@@ -484,19 +484,25 @@ class SegmentIndexes:
     def _save(self) -> None:
         max_entry = self._max_timestamp_entry()
         self._time_index.add(max_entry)
-        # Save the time index first, because it is assumed to cover every batch that the offset
-        # index covers.
-        self._time_index.save(self._files, self.time_index_path)
-        self._offset_index.save(self._files, self.offset_index_path)
-        self.unsynced = True
+        try:
+            # Save the time index first, because it is assumed to cover every batch that the offset
+            # index covers.
+            self._time_index.save(self._files, self.time_index_path)
+            self._offset_index.save(self._files, self.offset_index_path)
+        finally:
+            # Even after a failure, the files may hold unsynced entries: some of this attempt's, or
+            # those of a killed process.
+            self.unsynced = True
 
     def sync(self) -> None:
         """Sync the index files."""
         self.unsynced = False  # Entries that are written meanwhile set it again.
         try:
             for path in (self.offset_index_path, self.time_index_path):
-                with closing(self._files.open(path)) as file:
-                    file.sync()
+                file = self._files.open_existing(path)
+                if file is not None:  # A full disk may have kept `save` from creating it.
+                    with closing(file):
+                        file.sync()
         except OSError:
             self.unsynced = True
             raise
