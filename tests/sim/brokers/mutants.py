@@ -134,14 +134,17 @@ def _without_markers(
 
 
 def _replayed_late(
-    self: TransactionPartition, entry: TransactionEntry, changes: Sequence[Change]
+    self: TransactionPartition,
+    entry: TransactionEntry,
+    changes: Sequence[Change],
+    spare_bytes: int = 0,
 ) -> None:
     """Adds partitions only when the record is committed, and lets others decide meanwhile."""
     is_addition = entry.transaction is not None and any(
         to is not None and to.status is TransactionStatus.ONGOING for _, to in changes
     )
     if not is_addition:
-        _write(self, entry, changes)
+        _write(self, entry, changes, spare_bytes)
         return
     end_offset = self._writer.append([self.encode(change) for change in changes])
     self._writer.on_committed(end_offset, lambda code: self.replay(changes))

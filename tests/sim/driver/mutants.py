@@ -185,7 +185,7 @@ def _an_answered_write_is_done() -> list[Patch]:
 
 
 def _standbys_read_their_own() -> list[Patch]:
-    async def try_read_index(self: Quorum, timeout_ms: int) -> Offset | None:
+    async def try_read_index(self: Quorum) -> Offset | None:
         return self.high_watermark
 
     return [(Quorum, "_try_read_index", try_read_index)]
