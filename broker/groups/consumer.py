@@ -267,7 +267,6 @@ class ConsumerGroup(Group[MemberValue]):
         if epoch < JOIN_EPOCH:
             response = ConsumerGroupHeartbeatResponse(member_id=member_id, member_epoch=epoch)
             return CoordinatorResult(self._leave(member_id, request.instance_id, epoch), response)
-        self._check_pattern(request.subscribed_topic_regex)
         owned = None
         if request.topic_partitions is not None:
             owned = _to_partitions(
@@ -281,6 +280,7 @@ class ConsumerGroup(Group[MemberValue]):
             known_id = member_id
             member = self.member(member_id, request.instance_id)
             _check_epoch(self._current(member_id), epoch, owned)
+        self._check_pattern(known_id, request.subscribed_topic_regex)
         member = _apply_heartbeat(member, request)
         records, current = self._advance(
             member_id, known_id, member, owned, context, is_joining=is_joining
@@ -521,14 +521,18 @@ class ConsumerGroup(Group[MemberValue]):
     def _epoch_bump(self) -> Change:
         return GROUP, "", GroupValue(epoch=self.epoch + 1, metadata_hash=self.topics_hash)
 
-    def _check_pattern(self, pattern: str | None) -> None:
-        """Check that a member may subscribe to this regular expression.
+    def _check_pattern(self, known_id: str, pattern: str | None) -> None:
+        """Check that a member may subscribe to this regular expression, in place of its old one.
 
         Raises:
             ApiError: INVALID_REGULAR_EXPRESSION if the group already has too many patterns.
         """
         if pattern:
-            others = {member.subscribed_topic_regex for member in self.members.values()}
+            others = {
+                member.subscribed_topic_regex
+                for member_id, member in self.members.items()
+                if member_id != known_id
+            }
             others -= {pattern, None}
             if len(others) >= topic_patterns.PATTERNS_MAX:
                 why = (

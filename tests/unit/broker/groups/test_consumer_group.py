@@ -438,6 +438,10 @@ def test_a_group_has_a_limited_number_of_expressions(monkeypatch: pytest.MonkeyP
     with pytest.raises(ApiError, match="2 other regular expressions"):
         join(3, "c.*")
     assert len(group.members) == 3
+    with pytest.raises(ApiError, match="2 other regular expressions"):
+        join(0, "c.*")  # Another member still uses its old expression.
+    join(1, "c.*")
+    assert group.members["m1"].subscribed_topic_regex == "c.*"
 
 
 def test_expressions_match_only_new_topics_after_a_change(
