@@ -7,7 +7,8 @@ If anything fails, FILE does not change.
 
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -57,7 +58,8 @@ def backup(
     temporary = path.with_name(f".{path.name}.{os.getpid()}.part")
 
     async def work(controllers: ControllerApi) -> None:
-        await receive(controllers, temporary, connection.timeout_ms, _progress_printer())
+        with _progress_line() as progress:
+            await receive(controllers, temporary, connection.timeout_ms, progress)
 
     try:
         connection.call_controllers(work, at_most_s=BACKUP_S_MAX)
@@ -150,15 +152,20 @@ def _read(files: Files, temporary: Path) -> "Backup":
     return saved_backup
 
 
-def _progress_printer() -> Progress:
-    """Shows the progress in a terminal, in one line."""
+@contextmanager
+def _progress_line() -> Iterator[Progress]:
+    """Show the progress in one line of a terminal, and end that line afterwards."""
     if not sys.stderr.isatty():
-        return lambda *_: None
+        yield lambda *_: None
+        return
 
     def show(record_count: int, size_bytes: int) -> None:
         typer.echo(f"\r{record_count:,} records, {size_bytes:,} bytes ", err=True, nl=False)
 
-    return show
+    try:
+        yield show
+    finally:
+        typer.echo("", err=True)
 
 
 def _print_summary(path: Path, saved_backup: "Backup", format_: Output) -> None:
@@ -166,8 +173,6 @@ def _print_summary(path: Path, saved_backup: "Backup", format_: Output) -> None:
     if format_ is Output.JSON:
         output.write_json(summary)
         return
-    if sys.stderr.isatty():
-        typer.echo("", err=True)
     typer.echo(
         f"{path}: the metadata of cluster {summary['cluster_id']} up to offset {summary['offset']} "
         f"of epoch {summary['epoch']}; {summary['topic_count']} topics, "

@@ -66,6 +66,20 @@ def test_the_output_describes_the_backup(folder: Path, capsys: pytest.CaptureFix
     assert [path.name for path in folder.iterdir()] == ["monday.klamm"]
 
 
+@pytest.mark.parametrize("data", [DATA, DATA[:-3]], ids=["complete", "damaged"])
+@pytest.mark.parametrize("format_", ["table", "json"])
+def test_the_progress_has_a_line_of_its_own(
+    folder: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    format_: str,
+    data: bytes,
+) -> None:
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    back_up(folder / "monday.klamm", "-o", format_, sends=(data,))
+    assert f" {len(data):,} bytes \n" in capsys.readouterr().err
+
+
 def test_a_backup_that_begins_again_at_another_controller_is_complete(folder: Path) -> None:
     assert back_up(folder / "it", sends=(DATA[:-3], DATA)) == 0
     assert (folder / "it").read_bytes() == DATA
