@@ -9,6 +9,7 @@ from klamm.v1 import admin_pb2, metadata_pb2
 from klamm_tools.local_cluster import majority, status
 from klamm_tools.local_cluster.harness import Harness
 
+_COUNT_MAX = 2**31 - 1
 _ARGUMENT_BY_CLIENT_NAME = {"num_partitions": "partitions", "replication_factor": "replicas"}
 """The arguments of `create_topic`, by the names that they have in Kafka's Python clients."""
 
@@ -35,14 +36,18 @@ async def create_topic(
         ApiError: The controller rejects the topic. `code` is Kafka's error, such as
             TOPIC_ALREADY_EXISTS or INVALID_CONFIG.
         ValueError: `num_partitions` or `replication_factor` is given instead of `partitions` or
-            `replicas`.
+            `replicas`, or one of these two is out of range.
     """
     for wrong, right in _ARGUMENT_BY_CLIENT_NAME.items():
         if wrong in config:
             raise ValueError(f"create_topic: unknown argument {wrong}; use {right}={config[wrong]}")
     for argument, count in (("partitions", partitions), ("replicas", replicas)):
-        if not -(2**31) <= count < 2**31:
-            raise ValueError(f"create_topic: {argument} must be a 32-bit integer, got {count}")
+        # The controller would take 0 for the default, because protobuf cannot tell it from unset.
+        if count != -1 and not 1 <= count <= _COUNT_MAX:
+            raise ValueError(
+                f"create_topic: {argument} must be between 1 and {_COUNT_MAX}, or -1 for the "
+                f"default, got {count}"
+            )
     new = admin_pb2.NewTopic(
         name=name,
         num_partitions=partitions,

@@ -99,6 +99,10 @@ def test_errors_name_arguments_and_methods(kafka: Cluster) -> None:
     kafka.create_topic("orders")
     with pytest.raises(ValueError, match="unknown argument num_partitions; use partitions=3"):
         kafka.create_topic("bills", num_partitions=3)
+    with pytest.raises(ValueError, match="partitions must be between 1 and 2147483647"):
+        kafka.create_topic("bills", partitions=0)
+    with pytest.raises(ValueError, match="replicas must be between 1 and 2147483647"):
+        kafka.create_topic("bills", replicas=0)
     with pytest.raises(ValueError, match="partition must be between 0 and 0, got 1"):
         kafka.leader("orders", 1)
     with pytest.raises(ValueError, match=r"invalid config: .*colour"):
