@@ -225,7 +225,10 @@ class Run:
 
     def _compact(self, keys: Sequence[bytes], clients: Clients) -> Callable[[], None]:
         topic = clients.create_topic(1, {"segment.bytes": str(2**20)})
-        clients.fill(topic, keys)
+        # A follower compacts only up to the high watermark that it knows, and it learns that from
+        # the response with the next batch. So the last record is sent after all others are acked.
+        clients.fill(topic, keys[:-1])
+        clients.fill(topic, keys[-1:])
         logs = [self._nodes.data_directory(broker) / f"{topic}-0" for broker in BROKERS]
         full_bytes = max(map(_log_bytes, logs))
 
