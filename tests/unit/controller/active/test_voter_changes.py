@@ -124,3 +124,11 @@ async def test_a_disk_is_not_replaced_by_one_that_lags(leader: Leader) -> None:
     with pytest.raises(ApiError, match="it lags"):
         await leader.changes.change(ReplaceVoter(voter=voter(3, disk=31)), timeout_ms=0)
     leader.append.assert_not_awaited()
+
+
+async def test_a_voter_is_not_removed_before_its_disk_is_known(leader: Leader) -> None:
+    """Its disk may turn out to be the one to add, and a removed disk is not admitted again."""
+    leader.quorum.voters = BEFORE.with_updated(Voter(node_id=NodeId(3), endpoint=place(3)))
+    with pytest.raises(ApiError, match="not known yet which disk 3 has"):
+        await leader.changes.change(ReplaceVoter(voter=voter(3, disk=3)), timeout_ms=0)
+    leader.append.assert_not_awaited()
