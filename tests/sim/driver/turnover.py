@@ -89,6 +89,7 @@ class Turnover:
 
     async def _make_leader(self, node: Node) -> None:
         while not node.claims:
+            self._world.start_all()  # A node stops when it finds damage that a fault has left.
             for leader in self._world.nodes:
                 if leader.claims:
                     self._world.network.spawn(leader.incarnation, hand_over, leader.quorum, node.id)
