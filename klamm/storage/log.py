@@ -606,7 +606,7 @@ class Log:
 
         If an fsync failed in an earlier process, the kernel may have marked pages as clean without
         writing them. Rewriting them ensures that the next `flush` makes them durable. Index entries
-        need no rewriting, because recovery replaces them.
+        need no rewriting, because an index that has lost some is rebuilt when it is used.
 
         Raises:
             NoSpaceError: The disk is full, or too many files are open.

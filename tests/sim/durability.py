@@ -63,7 +63,7 @@ def check_indexes(disk: SimFiles, log: Log, end: Offset, rebuilt: Container[Path
     """Assert that the written index entries are durable which a recovery from `end` would trust.
 
     Files that are missing as a whole do no harm. Decision 57 promises nothing for the indexes of
-    the segments in `rebuilt`.
+    the segments in `rebuilt`, nor for those whose fsync has failed.
     """
     for segment in log._segments:
         is_closed = segment is not log.active_segment and segment.end_offset < end
@@ -71,7 +71,7 @@ def check_indexes(disk: SimFiles, log: Log, end: Offset, rebuilt: Container[Path
         for suffix, entry in _INDEX_ENTRIES.items():
             path = segment.path.with_suffix(suffix)
             file = disk.inode(path)
-            if file is None or segment.path in rebuilt:
+            if file is None or file.dropped or segment.path in rebuilt:
                 continue
             start = _durable_bytes(file) // entry.size * entry.size
             if start + entry.size <= len(file.content):
