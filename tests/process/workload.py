@@ -26,6 +26,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 
+from klamm.storage.record_batch import iter_batches
 from tests.deadline import PROCESSES_S
 
 Settings = Mapping[str, Any]
@@ -87,6 +88,25 @@ def check(acknowledged: Sequence[Placed], read: Sequence[Placed]) -> Report:
         seen.add((record.partition, record.value))
         greatest[record.partition] = max(record.value, greatest.get(record.partition, -1))
     return report
+
+
+def duplicates_within_an_epoch(read: Sequence[Placed], logs: Mapping[int, bytes]) -> list[Placed]:
+    """The duplicates that the brokers could have prevented, which are those of records that were
+    already stored in the same producer epoch. `logs` has the batches of each partition."""
+    epochs: dict[tuple[int, int | None], int] = {
+        (partition, offset): header.producer_epoch
+        for partition, log in logs.items()
+        for header, _ in iter_batches(log)
+        for offset in range(header.base_offset, header.next_offset)
+    }
+    seen: set[tuple[int, int, int]] = set()
+    duplicates = []
+    for record in read:
+        copy = record.partition, record.value, epochs[record.partition, record.offset]
+        if copy in seen:
+            duplicates.append(record)
+        seen.add(copy)
+    return duplicates
 
 
 def _inferred(acknowledged: Sequence[Placed]) -> set[Placed]:

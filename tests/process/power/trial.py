@@ -1,7 +1,8 @@
 """One cluster, whose power is cut while a producer writes to a new topic. Afterwards:
 
 - Every node starts, and every partition gets a leader and a full ISR, without a person.
-- The replicas of each partition are identical, and no record is duplicated or out of order.
+- The replicas of each partition are identical, and no record is out of order. None is duplicated,
+  unless librdkafka has sent it again in a new producer epoch (docs/explanation/guarantees.md).
 - Records and committed offsets that one in-sync replica had on its disk are there. With
   `log.flush.interval.messages=1`, that is everything that was acknowledged.
 - Clients can go on.
@@ -26,7 +27,14 @@ from klamm.storage.checkpoint import read_offsets
 from klamm.storage.files import SystemFiles
 from tests.deadline import PROCESSES_S, until
 from tests.process.power.nodes import Nodes
-from tests.process.workload import ATTEMPT_S, Placed, Workload, check, read_back
+from tests.process.workload import (
+    ATTEMPT_S,
+    Placed,
+    Workload,
+    check,
+    duplicates_within_an_epoch,
+    read_back,
+)
 
 PARTITIONS = 3
 MOVED_PARTITIONS = 8
@@ -145,10 +153,16 @@ class Trial:
         """Also those of earlier rounds."""
         for topic, durable in self._durable.items():
             replicas = self._replicas(topic)
-            report = check(durable, read_back(self._clients, topic, len(replicas)))
-            assert report.clean, f"{topic}: {report}"
+            read = read_back(self._clients, topic, len(replicas))
             are_identical = partial(self._are_identical, topic, replicas)
             self._until(are_identical, f"identical replicas of {topic}")
+            logs = {
+                partition: _batches(self._nodes.log_directory(nodes[0]) / f"{topic}-{partition}")
+                for partition, nodes in replicas.items()
+            }
+            report = check(durable, read)
+            report.duplicated = duplicates_within_an_epoch(read, logs)
+            assert report.clean, f"{topic}: {report}"
 
     def _replicas(self, topic: str) -> dict[int, list[int]]:
         """The nodes that have each partition."""

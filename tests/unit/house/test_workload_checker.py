@@ -2,7 +2,10 @@
 
 import pytest
 
-from tests.process.workload import Placed, check
+from klamm.common.ids import Epoch, Offset
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
+from tests.process.workload import Placed, check, duplicates_within_an_epoch
 
 
 def log(*values: int) -> list[Placed]:
@@ -37,3 +40,21 @@ def test_each_anomaly_is_found(
     names = ("lost", "moved", "duplicated", "disordered")
     assert {name for name in names if getattr(report, name)} == wrong
     assert report.clean == (not wrong)
+
+
+def test_only_the_first_copy_in_each_producer_epoch_is_allowed() -> None:
+    producer_epochs = (0, 0, 1, 1)
+    log = b"".join(
+        build_batch(
+            [NewRecord(key=None, value=b"7")],
+            base_offset=Offset(offset),
+            leader_epoch=Epoch(0),
+            timestamp_ms=0,
+            producer_id=1,
+            producer_epoch=producer_epoch,
+            base_sequence=0,
+        )
+        for offset, producer_epoch in enumerate(producer_epochs)
+    )
+    read = [Placed(0, offset, 7) for offset in range(len(producer_epochs))]
+    assert duplicates_within_an_epoch(read, {0: log}) == [read[1], read[3]]
