@@ -175,7 +175,7 @@ class Turnover:
         """Ask for a voter's removal until it is committed."""
         world = self._world
         removal = RemoveVoter(key=ReplicaKey(node_id=NodeId(node.id)))
-        while not any(_knows_removal(other, node) for other in world.nodes):
+        while not any(_knows_removal(world, other, node) for other in world.nodes):
             for leader in world.nodes:
                 if leader.claims:
                     self._administrator.send(leader, removal)
@@ -208,9 +208,14 @@ def _trim_logs(nodes: Sequence[Node]) -> None:
             node.quorum.trim(node.quorum.snapshots[-1].snapshot_id)
 
 
-def _knows_removal(node: Node, removed: Node) -> bool:
+def _knows_removal(world: DriverWorld, node: Node, removed: Node) -> bool:
     """Whether a running node knows that the removal is committed."""
     if node.quorum is None:
         return False
-    has_removal = any(key.node_id == removed.id for key in node.quorum.voters.removed)
-    return has_removal and all(removed.id not in voters.ids for voters in node.knows())
+    voter_sets = node.knows()
+    if not voter_sets or any(removed.id in voters.ids for voters in voter_sets):
+        return False
+    # The log may also end before the voter was added, unless it is one of the first voters. Only
+    # those can be removed before their disks are known, which leaves no entry in `removed`.
+    is_listed = any(key.node_id == removed.id for key in node.quorum.voters.removed)
+    return is_listed or removed.id in world.configured.ids
