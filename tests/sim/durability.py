@@ -79,9 +79,17 @@ def check_indexes(disk: SimFiles, log: Log, end: Offset, rebuilt: Container[Path
                 assert offset >= trusted_end, f"{path} lacks an entry on the disk"
 
 
-def check_producers(disk: SimFiles, log: Log, end: Offset) -> None:
-    """Assert that a durable snapshot has the producers up to the tail before `end`."""
+def check_producers(disk: SimFiles, log: Log, end: Offset, start_when_opened: Offset) -> None:
+    """Assert that a durable snapshot has the producers up to the tail before `end`.
+
+    Args:
+        start_when_opened: The log start offset when this process opened the log. While the log
+            still starts there and is no more than a tail, it needs no snapshot, because the next
+            process can rebuild the producers just as this one did.
+    """
     needed = max(log.log_start_offset, _tail_start(end))
+    if needed == start_when_opened:
+        return
     path = log.directory / PRODUCERS_SNAPSHOT
     durable = _durable_content(disk, path)
     snapshot: Any = decode_json(durable) if durable else {"end_offset": 0}

@@ -45,6 +45,8 @@ class FlushClaims:
         self._world = world
         self._logs: dict[tuple[object, Path], Log] = {}
         """The log that was opened last in each directory of each disk."""
+        self._starts_when_opened: dict[tuple[object, Path], Offset] = {}
+        """The log start offset that each of those logs had then."""
         self._checked: dict[ValidityToken, Offset] = {}
         """Up to where each log was found durable. Followers repeat their claim with each fetch."""
         self._rebuilt: defaultdict[SimFiles, set[Path]] = defaultdict(set)
@@ -74,7 +76,9 @@ class FlushClaims:
         )
 
     def _on_opened(self, log: Log, *_: object) -> None:
-        self._logs[_disk_of(log.files), log.directory] = log
+        place = _disk_of(log.files), log.directory
+        self._logs[place] = log
+        self._starts_when_opened[place] = log.log_start_offset
 
     def _on_rebuilt(self, indexes: SegmentIndexes) -> None:
         self._rebuilt[_disk_of(indexes._files)].add(indexes._log_file.path)
@@ -101,6 +105,9 @@ class FlushClaims:
     def _check_indexes(self, disk: SimFiles, log: Log, end: Offset) -> None:
         check_indexes(disk, log, end, self._rebuilt[disk])
 
+    def _check_producers(self, disk: SimFiles, log: Log, end: Offset) -> None:
+        check_producers(disk, log, end, self._starts_when_opened[disk, log.directory])
+
     def _claiming(self, method: Callable[[Log], Offset]) -> Callable[[Log], Offset]:
         def checked(log: Log) -> Offset:
             stamp = log.validity_token
@@ -122,7 +129,7 @@ class FlushClaims:
         log = stored.log
         checks: list[Check] = [self._check_records, self._check_indexes]
         if stored.producers.has_state and directory.is_recorded_as_flushed(name, log):
-            checks.append(check_producers)
+            checks.append(self._check_producers)
         self._check(log, "is noted as flushed", log.end_offset, *checks)
 
     def _on_leader_step(self, partition: Partition, _: object) -> None:
