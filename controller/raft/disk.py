@@ -21,7 +21,8 @@ resigns does not run for election again until everything it appended is durable.
 from controller.raft import resign
 from controller.raft.effects import Effect, Effects, SendRequest
 from controller.raft.events import Moment
-from controller.raft.state import NEVER_MS, Follower, Leader, RaftState, Step
+from controller.raft.state import NEVER_MS, Follower, Leader, Progress, RaftState, Step
+from controller.raft.voters import ReplicaKey
 from klamm.common.frozen import replace
 from klamm.common.ids import Offset
 from klamm.quorum_status.events import LossReason
@@ -78,28 +79,53 @@ def watch_progress(before: RaftState, after: RaftState, moment: Moment) -> RaftS
     return replace(after, role=replace(role, progress_due_ms=due_ms))
 
 
+def on_pre_vote_request(state: RaftState, sender: ReplicaKey, moment: Moment) -> RaftState:
+    """On a leader, note that the sender has stopped hearing from it."""
+    role = state.role
+    if not isinstance(role, Leader) or not state.has_voter(sender):
+        return state
+    progress = tuple(
+        replace(replica, pre_vote_ms=moment.now_ms)
+        if replica.node_id == sender.node_id
+        else replica
+        for replica in role.progress
+    )
+    return replace(state, role=replace(role, progress=progress))
+
+
 def should_resign(state: RaftState, role: Leader, moment: Moment) -> bool:
     """Whether this leader should resign because a slow disk is blocking its progress.
 
     Once the progress deadline has passed, the leader resigns if the other voters are committing
     without it, or if enough of them to form a majority might be able to. A voter counts as able if
-    it has already flushed records that are still uncommitted, or if it is silent, since it may be
-    healthy and merely cut off from this leader.
+    it has already flushed records that are still uncommitted, or if it may be healthy and merely
+    cut off from this leader.
     """
     if moment.now_ms < role.progress_due_ms:
         return False
     if state.high_watermark > state.flushed:
         return True
     stalled_offset = max(state.high_watermark, role.epoch_start)
-    silent_before_ms = moment.now_ms - state.config.fetch_timeout_ms
+    since_ms = moment.now_ms - state.config.fetch_timeout_ms
     able_voters = [
         replica
         for replica in role.progress
         if state.vote_counts(replica.node_id)
         and not replica.recovering
-        and (replica.end_offset > stalled_offset or replica.fetched_ms <= silent_before_ms)
+        and (replica.end_offset > stalled_offset or _may_be_cut_off(replica, since_ms))
     ]
     return len(able_voters) >= state.voters.majority
+
+
+def _may_be_cut_off(replica: Progress, since_ms: int) -> bool:
+    """Whether a voter has been silent since `since_ms`, or has asked for a pre-vote since then.
+
+    If only the leader's messages are lost, the voter keeps fetching between its pre-votes, because
+    the other voters tell it who the leader is.
+    """
+    is_silent = replica.fetched_ms <= since_ms
+    has_lost_leader = replica.pre_vote_ms is not None and replica.pre_vote_ms > since_ms
+    return is_silent or has_lost_leader
 
 
 def _settled_offset(state: RaftState) -> Offset:

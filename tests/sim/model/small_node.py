@@ -134,7 +134,7 @@ def timeless(state: RaftState) -> RaftState:
             progress = tuple(
                 replace(
                     progress, fetched_ms=0, caught_up_ms=-1, begin_epoch_due_ms=FAR_MS,
-                    begin_epoch_failures=0, leader_end_at_fetch=Offset(0),
+                    begin_epoch_failures=0, leader_end_at_fetch=Offset(0), pre_vote_ms=None,
                 )
                 for progress in role.progress
             )  # fmt: skip

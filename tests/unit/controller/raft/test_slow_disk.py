@@ -3,12 +3,12 @@
 from dataclasses import replace
 
 from controller.raft.effects import SendRequest
-from controller.raft.events import LogFlushed, Moment, ProposalMade, TimePassed
-from controller.raft.messages import EndQuorumEpochRequest, FetchRequest
+from controller.raft.events import LogFlushed, Moment, ProposalMade, RequestReceived, TimePassed
+from controller.raft.messages import EndQuorumEpochRequest, FetchRequest, VoteRequest
 from controller.raft.state import NEVER_MS, Leader, RaftState, Resigned
 from controller.raft.step import step
 from klamm.common.ids import NodeId, Offset
-from tests.unit.controller.raft.voter import EPOCH, NOW, ask, at, leader, voter
+from tests.unit.controller.raft.voter import EPOCH, NOW, ask, at, key, leader, voter
 
 TIMEOUT_MS = 600
 """The fetch timeout of the tested voters."""
@@ -26,6 +26,12 @@ def fetched(state: RaftState, sender: int, end: int) -> RaftState:
         epoch=EPOCH, log_end=at(end, 5), high_watermark=Offset(6), max_bytes=1, max_wait_ms=100
     )
     return ask(state, sender, fetch)[0]
+
+
+def asked_for_pre_vote(state: RaftState, sender: int, after_ms: int) -> RaftState:
+    request = VoteRequest(epoch=EPOCH, log_end=at(6, 5), pre_vote=True)
+    moment = Moment(now_ms=NOW.now_ms + after_ms, random=0.5)
+    return step(state, RequestReceived(8, key(sender), request), moment)[0]
 
 
 def due_ms(state: RaftState) -> int:
@@ -72,7 +78,7 @@ def test_a_leader_with_a_blocked_disk_resigns_if_the_others_can_commit() -> None
 
 
 def test_a_leader_with_a_blocked_disk_stays_if_it_is_needed_for_commits() -> None:
-    """One follower is slow as well."""
+    """One follower is still catching up."""
     state = fetched(proposed(leader()), 2, 7)
     assert state.high_watermark == 6
     state, _ = later(state, TIMEOUT_MS)
@@ -85,6 +91,21 @@ def test_a_leader_with_a_blocked_disk_resigns_if_a_follower_may_only_be_cut_off(
     state = fetched(proposed(leader()), 2, 7)
     state, _ = later(state, TIMEOUT_MS, silent=3)
     assert isinstance(state.role, Resigned)
+
+
+def test_a_leader_with_a_blocked_disk_resigns_if_a_follower_does_not_hear_it() -> None:
+    """That follower's fetches still arrive, so it is not silent."""
+    state = fetched(proposed(leader()), 2, 7)
+    state = asked_for_pre_vote(state, 3, after_ms=TIMEOUT_MS // 2)
+    state, _ = later(state, TIMEOUT_MS)
+    assert isinstance(state.role, Resigned)
+
+
+def test_a_leader_with_a_blocked_disk_forgets_an_old_pre_vote() -> None:
+    state = asked_for_pre_vote(leader(), 3, after_ms=0)
+    state = fetched(proposed(state), 2, 7)
+    state, _ = later(state, TIMEOUT_MS)
+    assert isinstance(state.role, Leader)
 
 
 def test_a_leader_stays_if_one_follower_is_down_and_the_other_is_slow() -> None:
