@@ -3,6 +3,9 @@
 The identity consists of the configured cluster id and a random cluster uid, which is stored in the
 metadata. A controller that restarts without a majority does not know what is committed, so it
 replays nothing. In that case, it searches its log on disk for the uid.
+
+A uid that is not committed may still be replaced by the next leader's, so clients must not learn
+it. No decision is made until the uid is committed, so any later decision in the log is proof.
 """
 
 from contextlib import suppress
@@ -13,7 +16,7 @@ from controller.active.decisions import MetadataStateMachine
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.identity import HEADER, Identity, IdentityMismatchError
-from klamm.common.ids import LOG_START, Offset, format_uuid
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, format_uuid
 from klamm.common.time_slices import TimeSlices
 from klamm.metadata.codec import decode
 from klamm.metadata.records import ClusterUidRecord
@@ -39,17 +42,18 @@ class OwnIdentity:
     def __init__(self, quorum: Quorum, metadata: MetadataStateMachine) -> None:
         self._quorum = quorum
         self._metadata = metadata
-        self._stored_uid: UUID | None = None
-        """The cluster uid found in records that have not been replayed yet, or None if none was
-        found."""
-        self._searched_offset = LOG_START
-        """The offset up to which the log has been searched for the cluster uid."""
+        self._searched_end = metadata.image.provenance
+        """How far the log has been searched for the cluster uid."""
+        self._found_uid: UUID | None = None
+        """The cluster uid in the searched records, if any. It may not be committed."""
+        self._committed_uid: UUID | None = None
+        """The same uid, once the search has found a later decision."""
         self._time_slices = TimeSlices()
 
     @property
     def current(self) -> Identity:
         """The cluster's identity. Its uid may be missing until `load` has found it."""
-        uid = self._metadata.image.cluster_uid or self._stored_uid
+        uid = self._metadata.image.cluster_uid or self._committed_uid
         return Identity(self._quorum.cluster_id, "" if uid is None else format_uuid(uid))
 
     async def load(self) -> bool:
@@ -60,14 +64,19 @@ class OwnIdentity:
         """
         while not self.current.cluster_uid:
             log = self._quorum.stored_log
-            start = max(self._searched_offset, self._metadata.image.provenance.offset)
-            if log is None or start < log.start_offset:
+            replayed_end = self._metadata.image.provenance
+            if log is None or replayed_end.offset < log.start_offset:
                 return False
+            is_truncated = not log.agrees_with(self._searched_end)
+            if is_truncated or self._searched_end.offset <= replayed_end.offset:
+                self._searched_end = replayed_end
+                self._found_uid = None
+            start = self._searched_end.offset
             if start >= log.end_offset:
                 break
             with suppress(KlammError):  # The quorum reports a damaged log, and repairs it.
                 self._search(self._quorum.read_stored(start, READ_BYTES))
-            if self._searched_offset <= start:
+            if self._searched_end.offset <= start:
                 return False
             await self._time_slices.wait()
         return True
@@ -75,12 +84,19 @@ class OwnIdentity:
     def _search(self, batches: bytes) -> None:
         for header, batch in iter_batches(batches):
             if not header.is_control:
-                for record in map(decode, read_records(batch, limit=len(batch))):
-                    if isinstance(record, ClusterUidRecord):
-                        self._stored_uid = record.cluster_uid
-            self._searched_offset = Offset(header.next_offset)
-            if self._stored_uid is not None:
+                self._search_decision(batch)
+            end_offset = Offset(header.next_offset)
+            self._searched_end = OffsetAndEpoch(Epoch(header.leader_epoch), end_offset)
+            if self._committed_uid is not None:
                 return
+
+    def _search_decision(self, batch: memoryview) -> None:
+        if self._found_uid is not None:
+            self._committed_uid = self._found_uid
+            return
+        for record in map(decode, read_records(batch, limit=len(batch))):
+            if isinstance(record, ClusterUidRecord):
+                self._found_uid = record.cluster_uid
 
     async def check(self, method: str, context: "Context") -> None:
         """Check the expected cluster identity in a call's header, if any. Nodes do not send it.

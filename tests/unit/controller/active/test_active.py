@@ -17,10 +17,10 @@ from klamm.common.errors import (
     OverloadedError,
 )
 from klamm.common.ids import NodeId, Offset
-from klamm.metadata.features import METADATA_VERSION_MAX
+from klamm.metadata.features import METADATA_VERSION_MAX, supported
 from klamm.metadata.image import PartitionImage, TopicImage
 from klamm.metadata.records import ResourceType
-from tests.deadline import DEADLINE_MS
+from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.controller.active.world import CAUSE, ActiveWorld, refused, run_ready_tasks
 from tests.unit.controller.fake_quorum import incarnation
 
@@ -369,6 +369,28 @@ async def test_the_first_leader_writes_the_metadata_version_once(world: ActiveWo
     world.lead()
     await run_ready_tasks()
     assert len(world.quorum.proposals) == proposals
+
+
+async def test_no_decision_follows_the_cluster_uid_until_it_is_committed(
+    world: ActiveWorld,
+) -> None:
+    """A restarted controller takes a later decision in its log as proof of that commit."""
+    periodic_tasks = asyncio.ensure_future(world.active.run())
+    try:
+        await wait_until(lambda: world.active.metadata.pending.image.cluster_uid is not None)
+        proposals = len(world.quorum.proposals)
+        registration = Registration(
+            broker_id=NodeId(1), incarnation_id=incarnation(1), endpoints=(), features=supported()
+        )
+        call = asyncio.ensure_future(world.active.register_broker("abc", registration, DEADLINE_MS))
+        await run_ready_tasks()
+        assert len(world.quorum.proposals) == proposals
+        world.quorum.commit()
+        await wait_until(lambda: len(world.quorum.proposals) > proposals)
+        world.quorum.commit()
+        await call
+    finally:
+        periodic_tasks.cancel()
 
 
 async def test_a_no_op_record_is_written_to_an_idle_log(world: ActiveWorld) -> None:

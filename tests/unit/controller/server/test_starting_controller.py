@@ -47,25 +47,28 @@ LIST_TOPICS = "/klamm.v1.MetadataService/ListTopics"
 
 
 class Starting(FakeQuorum):
-    """A controller with at most one batch on its disk. It has applied nothing."""
+    """A controller with at most a few batches on its disk. It has applied nothing."""
 
     def __init__(self) -> None:
         super().__init__()
         self.stored_log = EpochChain()
-        self.batch = b""
+        self.batches: list[bytes] = []
         self.metadata = FakeMetadata()
         self.acls = StartupAcls(CONFIG, self, self.metadata)
         self.identity = OwnIdentity(self, self.metadata)
 
-    def store(self, record: MetadataRecord, epoch: int = 1) -> None:
-        """Replace the log by one with only this record."""
-        self.stored_log = EpochChain().append(Epoch(epoch), 1)
-        self.batch = build_batch(
-            encode((record,), CAUSE),
-            base_offset=Offset(0),
-            leader_epoch=Epoch(epoch),
-            timestamp_ms=1,
-        )
+    def store(self, *records: MetadataRecord, epoch: int = 1) -> None:
+        """Replace the log by one with only these records, each in a batch of its own."""
+        self.stored_log = EpochChain().append(Epoch(epoch), len(records))
+        self.batches = [
+            build_batch(
+                encode((record,), CAUSE),
+                base_offset=Offset(offset),
+                leader_epoch=Epoch(epoch),
+                timestamp_ms=1,
+            )
+            for offset, record in enumerate(records)
+        ]
 
     def store_snapshot(self) -> None:
         """Let the log start after SNAPSHOT, which is not loaded yet."""
@@ -74,7 +77,7 @@ class Starting(FakeQuorum):
 
     def read_stored(self, start_offset: Offset, max_bytes: int) -> bytes:
         assert start_offset >= self.log_start_offset, "the log does not contain this offset"
-        return self.batch
+        return b"".join(self.batches[start_offset : start_offset + 1])
 
     async def call_as_client_of(self, cluster: Identity, method: str = LIST_TOPICS) -> None:
         await self.identity.check(method, call_context((HEADER, cluster.to_header())))
@@ -116,7 +119,7 @@ async def test_calls_must_be_retried_while_the_disk_cannot_be_searched(
 
 async def test_calls_must_be_retried_if_the_log_cannot_be_read(node: Starting) -> None:
     node.store(ClusterUidRecord(UID))
-    node.batch = b""
+    node.batches.clear()
     with pytest.raises(UnreachableError, match="is loading its metadata"):
         await node.call_as_client_of(OURS)
 
@@ -159,17 +162,27 @@ async def test_a_stream_opened_during_startup_is_checked_against_later_acls(node
 
 
 async def test_the_cluster_uid_on_the_disk_keeps_other_clusters_clients_out(node: Starting) -> None:
-    node.store(ClusterUidRecord(UID))
+    node.store(ClusterUidRecord(UID), NoOpRecord())
     with pytest.raises(IdentityMismatchError):
         await node.call_as_client_of(THEIRS)
     await node.call_as_client_of(OURS)
 
 
 async def test_find_controller_reports_the_cluster_uid_on_the_disk(node: Starting) -> None:
-    node.store(ClusterUidRecord(UID))
+    node.store(ClusterUidRecord(UID), NoOpRecord())
     service = MetadataService(node, node.metadata, FakeClock())
     response = await service.FindController(metadata_pb2.FindControllerRequest(), call_context())
     assert response.header.cluster_uid == OURS.cluster_uid
+
+
+async def test_a_cluster_uid_that_may_be_uncommitted_is_not_reported(node: Starting) -> None:
+    """The next leader may write another uid, and a client would keep the first for ever."""
+    node.store(ClusterUidRecord(UUID(int=2)))
+    assert await node.identity.load()
+    assert node.identity.current == Identity("abc", "")
+    node.store(ClusterUidRecord(UID), NoOpRecord(), epoch=2)
+    assert await node.identity.load()
+    assert node.identity.current == OURS
 
 
 async def test_an_empty_controller_only_helps_clients_find_the_leader(node: Starting) -> None:
