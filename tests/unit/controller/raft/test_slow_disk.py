@@ -108,6 +108,15 @@ def test_a_leader_with_a_blocked_disk_forgets_an_old_pre_vote() -> None:
     assert isinstance(state.role, Leader)
 
 
+def test_a_leader_stays_if_a_follower_is_catching_up_after_its_pre_vote() -> None:
+    """The other follower is down."""
+    state, _ = step(proposed(leader()), LogFlushed(Offset(7), 0), NOW)
+    state = asked_for_pre_vote(state, 2, after_ms=1)
+    state = fetched(state, 2, 6)
+    state, _ = later(state, TIMEOUT_MS, silent=3)
+    assert isinstance(state.role, Leader)
+
+
 def test_a_leader_stays_if_one_follower_is_down_and_the_other_is_slow() -> None:
     state, _ = step(proposed(leader()), LogFlushed(Offset(7), 0), NOW)
     state, _ = later(state, TIMEOUT_MS, silent=3)
