@@ -83,14 +83,14 @@ def check_producers(disk: SimFiles, log: Log, end: Offset, start_when_opened: Of
     """Assert that a durable snapshot has the producers up to the tail before `end`.
 
     Args:
-        start_when_opened: The log start offset when this process opened the log. While the log
-            still starts there and is no more than a tail, it needs no snapshot, because the next
-            process can rebuild the producers just as this one did.
+        start_when_opened: The log start offset when this process opened the log. A log without a
+            snapshot needs none while it still starts there and is no more than a tail, because the
+            next process can rebuild the producers just as this one did.
     """
     needed = max(log.log_start_offset, _tail_start(end))
-    if needed == start_when_opened:
-        return
     path = log.directory / PRODUCERS_SNAPSHOT
+    if needed == start_when_opened and not disk.exists(path):
+        return
     durable = _durable_content(disk, path)
     snapshot: Any = decode_json(durable) if durable else {"end_offset": 0}
     assert snapshot["end_offset"] >= needed, f"{path} ends before offset {needed} on the disk"
