@@ -102,8 +102,11 @@ class LastingFaults:
     def _cut(self, one: int, other: int, *, both_ways: bool) -> None:
         links = [(one, other), (other, one)]
         for link in links if both_ways else [self._rng.choice(links)]:
-            self._world.tell("cut", *link)
-            self._world.network.cut(*link)
+            self._cut_one_way(*link)
+
+    def _cut_one_way(self, sender: int, receiver: int) -> None:
+        self._world.tell("cut", sender, receiver)
+        self._world.network.cut(sender, receiver)
 
 
 class SickLeader(LastingFaults):
@@ -115,7 +118,9 @@ class SickLeader(LastingFaults):
             return  # Nobody could take over from a single voter.
         self._rng.choice((self._full_disk, self._hanging_fsync))(leader)
         for follower in followers[: len(followers) // 2]:
-            self._cut(leader.host, follower.host, both_ways=True)
+            self._cut_one_way(leader.host, follower.host)
+            if self._rng.random() < 0.5:
+                self._cut_one_way(follower.host, leader.host)
 
 
 async def progress_while_faults_last(world: DriverWorld, lasting: type[LastingFaults]) -> None:
@@ -207,7 +212,17 @@ def _stays_while_it_hears_a_majority() -> list[Patch]:
     return [(disk, "should_resign", should_resign)]
 
 
+def _pre_votes_are_ignored() -> list[Patch]:
+    return [(disk, "on_pre_vote_request", lambda state, *_: state)]
+
+
 MUTANTS = (
+    Mutant(
+        "a leader that is not heard stays",
+        "a leader with a hanging fsync stays, since a voter that does not hear it still fetches",
+        _pre_votes_are_ignored,
+        "sick-leader",
+    ),
     Mutant(
         "a leader that cannot commit stays",
         "a leader with a hanging fsync and a cut link stays, since it still hears a majority",
