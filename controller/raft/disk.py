@@ -22,7 +22,6 @@ from controller.raft import resign
 from controller.raft.effects import Effect, Effects, SendRequest
 from controller.raft.events import Moment
 from controller.raft.state import NEVER_MS, Follower, Leader, Progress, RaftState, Step
-from controller.raft.voters import ReplicaKey
 from klamm.common.frozen import replace
 from klamm.common.ids import Offset
 from klamm.quorum_status.events import LossReason
@@ -77,20 +76,6 @@ def watch_progress(before: RaftState, after: RaftState, moment: Moment) -> RaftS
     if due_ms == role.progress_due_ms:
         return after
     return replace(after, role=replace(role, progress_due_ms=due_ms))
-
-
-def on_pre_vote_request(state: RaftState, sender: ReplicaKey, moment: Moment) -> RaftState:
-    """On a leader, note that the sender has stopped hearing from it."""
-    role = state.role
-    if not isinstance(role, Leader) or not state.has_voter(sender):
-        return state
-    progress = tuple(
-        replace(replica, pre_vote_ms=moment.now_ms)
-        if replica.node_id == sender.node_id
-        else replica
-        for replica in role.progress
-    )
-    return replace(state, role=replace(role, progress=progress))
 
 
 def should_resign(state: RaftState, role: Leader, moment: Moment) -> bool:

@@ -14,7 +14,7 @@ from functools import partial
 
 from broker.control.metadata_subscription import MetadataFollower
 from controller.quorum.wire.service import QuorumService
-from controller.raft import disk
+from controller.raft import disk, vote
 from controller.raft.events import Moment
 from controller.raft.state import Leader as RaftLeader
 from controller.raft.state import RaftState
@@ -213,7 +213,7 @@ def _stays_while_it_hears_a_majority() -> list[Patch]:
 
 
 def _pre_votes_are_ignored() -> list[Patch]:
-    return [(disk, "on_pre_vote_request", lambda state, *_: state)]
+    return [(vote, "_record_pre_vote", lambda state, *_: state)]
 
 
 MUTANTS = (
