@@ -215,7 +215,8 @@ def _knows_removal(world: DriverWorld, node: Node, removed: Node) -> bool:
     voter_sets = node.knows()
     if not voter_sets or any(removed.id in voters.ids for voters in voter_sets):
         return False
-    # The log may also end before the voter was added, unless it is one of the first voters. Only
-    # those can be removed before their disks are known, which leaves no entry in `removed`.
+    # The voter may also be missing because this log ends before it was added, so look for it in
+    # `removed`. One of the first voters needs no such proof, and is not listed there if its disk
+    # was never known.
     is_listed = any(key.node_id == removed.id for key in node.quorum.voters.removed)
     return is_listed or removed.id in world.configured.ids
