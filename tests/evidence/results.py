@@ -44,7 +44,7 @@ class Result:
     note: str = ""
     """A person's explanation, from `--note`."""
     load: Load | None = None
-    """None if the row was skipped, or ran before the load was recorded."""
+    """None if the row was skipped."""
 
 
 def load(root: Path) -> dict[str, Result]:
