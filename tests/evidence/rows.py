@@ -124,7 +124,7 @@ CHECKS = (
     ),
     Row(
         "soak-cluster",
-        "two hours of load and faults: no lost record, no leak",
+        "two hours of load and faults: no lost record, and growth within limits",
         135,
         "make soak-cluster SECONDS=7200",
         keeps_output=True,
