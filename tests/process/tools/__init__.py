@@ -8,6 +8,7 @@ test_verify_replicas.py        its checks of each replica
 test_rest.py                   the REST API
 test_silent_brokers.py         commands and APIs when a broker does not respond
 test_console.py                the web console, in a browser
+test_console_scrolling.py      its lists follow new rows until the user scrolls away
 test_console_without_token.py  a console that cannot change the cluster
 test_fork_server.py            the process that forks the nodes of local clusters
 test_left_behind.py            no process outlives its cluster
