@@ -15,6 +15,7 @@ from broker import records_thread
 from broker.api.context import BrokerServices, ConnectionState
 from broker.replica import admission
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import PartitionKey
 from klamm.protocol.messages.produce import ProduceRequest
 
 INLINE_BYTES_MAX = 32 * 1024
@@ -29,8 +30,6 @@ GROWTH_BYTES_MAX = 64 * 1024 * 1024
 """How many bytes recompression (`compression.type`) may add to a request's batches, which are all
 held in memory."""
 
-PartitionKey = tuple[str, int]
-"""A topic and a partition. A plain tuple is faster to create than a `TopicPartition`."""
 
 Errors = dict[PartitionKey, ApiError]
 """For each partition whose batch must not be appended, the reason."""

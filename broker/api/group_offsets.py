@@ -29,10 +29,9 @@ from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition, offsets_bytes
 from broker.groups.group_records import NO_EXPIRY, CommittedOffset, TopicIdentity
-from broker.groups.offset_topics import PartitionKey
 from broker.groups.share import ShareGroup
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import LOG_START, TopicId
+from klamm.common.ids import LOG_START, PartitionKey, TopicId
 from klamm.config.keys import LONG_MAX
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.offset_commit import (
@@ -78,7 +77,7 @@ TOPIC_IDS_VERSION = 10
 (KIP-848)."""
 
 _NO_TOPIC = TopicIdentity(TopicId(ZERO_UUID), LOG_START)
-NO_OFFSET = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
+NOT_COMMITTED = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 
 PENDING = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 """Stands for an offset that an open transaction may change (KIP-447)."""
@@ -342,7 +341,7 @@ def _fetch_group(
 
 def _offset_for_topic(offset: CommittedOffset, topic_id: TopicId) -> CommittedOffset:
     """Return the offset, unless it belongs to a later topic with the same name."""
-    return offset if offset is PENDING or offset.topic.topic_id == topic_id else NO_OFFSET
+    return offset if offset is PENDING or offset.topic.topic_id == topic_id else NOT_COMMITTED
 
 
 def _topic_results(
@@ -436,7 +435,7 @@ def _offsets(
         return offsets_by_topic
     for name, indexes in requested_partitions:
         offsets_by_topic[name] = [
-            (index, offsets.get((name, index), NO_OFFSET)) for index in indexes
+            (index, offsets.get((name, index), NOT_COMMITTED)) for index in indexes
         ]
     return offsets_by_topic
 

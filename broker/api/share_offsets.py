@@ -24,12 +24,11 @@ from broker.api.group_confirmation import with_confirmation
 from broker.api.share_state import execute_operation
 from broker.coordination.confirmation import FINAL_SHARE_STATE_ERRORS
 from broker.coordination.memory import PARTITION_BYTES
-from broker.groups.assignors import TopicIdPartition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import NO_START_OFFSET, SharePartitionStateValue
 from broker.shares.deliveries import FINISHED_STATES
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicId
+from klamm.common.ids import TopicId, TopicIdPartition
 from klamm.common.request_limits import PARTITIONS_MAX
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages import alter_share_group_offsets as altering

@@ -24,16 +24,10 @@ from broker.api.leaders import LeaderHints
 from broker.replica.purgatory import ParkedFetch
 from broker.shares.deliveries import Acknowledgement, AcknowledgeType, AcquireLimits
 from broker.shares.selection import FetchBudget, Selection
-from broker.shares.sessions import (
-    FINAL_EPOCH,
-    INITIAL_EPOCH,
-    MemberKey,
-    ShareSession,
-    TopicIdPartition,
-)
+from broker.shares.sessions import FINAL_EPOCH, INITIAL_EPOCH, MemberKey, ShareSession
 from broker.shares.share_partition import SharePartition
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicId
+from klamm.common.ids import TopicId, TopicIdPartition
 from klamm.metadata.quotas import CONSUMER_BYTE_RATE, client_of
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages import share_acknowledge as acknowledging

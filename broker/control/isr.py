@@ -17,7 +17,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 
 from broker.replica.isr import IsrChange, IsrResponse
 from klamm.common.errors import ErrorCode, KlammError
-from klamm.common.ids import Epoch, NodeId, Offset, TopicId, TopicPartition
+from klamm.common.ids import Epoch, NodeId, Offset, TopicId, TopicIdPartition, TopicPartition
 from klamm.common.time_slices import TimeSlices
 from klamm.telemetry.logs import RetryLog, log_for_each, logger
 from klamm.v1 import controller_pb2 as pb
@@ -32,7 +32,6 @@ RETRY_PAUSE_S = (0.02, 0.08)
 
 _log = logger(__name__)
 
-PartitionKey = tuple[TopicId, int]
 OnResponse = Callable[[IsrResponse], None]
 
 
@@ -66,8 +65,8 @@ class AlterPartitionManager:
         self._controller = controller
         self._broker_id = broker_id
         self._epoch_source = epoch_source
-        self._unsent: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
-        self._in_flight: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
+        self._unsent: dict[TopicIdPartition, tuple[IsrChange, OnResponse]] = {}
+        self._in_flight: dict[TopicIdPartition, tuple[IsrChange, OnResponse]] = {}
         self._has_work = asyncio.Event()
 
     def submit(
@@ -111,7 +110,7 @@ class AlterPartitionManager:
                 partition_epoch=change.partition_epoch,
             )
 
-    def _log_refusals(self, responses: dict[PartitionKey, IsrResponse]) -> None:
+    def _log_refusals(self, responses: dict[TopicIdPartition, IsrResponse]) -> None:
         success_codes = (ErrorCode.NONE, ErrorCode.NEW_LEADER_ELECTED)
         errors = {
             key: response.error.name
@@ -122,22 +121,22 @@ class AlterPartitionManager:
         for key, error in errors.items():
             log("isr refused", partition=self._topic_partition(key), error=error)
 
-    def _topic_partition(self, key: PartitionKey) -> TopicPartition:
+    def _topic_partition(self, key: TopicIdPartition) -> TopicPartition:
         topic_id, partition = key
-        return TopicPartition(self._topic_name(topic_id), partition)
+        return TopicPartition(self._topic_name(TopicId(topic_id)), partition)
 
-    async def _send_with_retries(self) -> dict[PartitionKey, IsrResponse]:
+    async def _send_with_retries(self) -> dict[TopicIdPartition, IsrResponse]:
         retries = RetryLog(_log, "send AlterPartition to the controller")
         retrying = AsyncRetrying(
             retry=retry_if_exception_type(KlammError),
             wait=wait_random(*RETRY_PAUSE_S),
             before_sleep=retries.before_sleep,
         )
-        responses: dict[PartitionKey, IsrResponse] = await retrying(self._send)
+        responses: dict[TopicIdPartition, IsrResponse] = await retrying(self._send)
         retries.succeeded()
         return responses
 
-    async def _send(self) -> dict[PartitionKey, IsrResponse]:
+    async def _send(self) -> dict[TopicIdPartition, IsrResponse]:
         changes = ((key, change) for key, (change, _) in self._in_flight.items())
         request = _build_request(self._broker_id, self._epoch_source.broker_epoch, changes)
         response = await self._controller.alter_partition(request, ATTEMPT_MS_MAX)
@@ -146,7 +145,7 @@ class AlterPartitionManager:
 
 
 def _build_request(
-    broker_id: NodeId, broker_epoch: Offset, changes: Iterable[tuple[PartitionKey, IsrChange]]
+    broker_id: NodeId, broker_epoch: Offset, changes: Iterable[tuple[TopicIdPartition, IsrChange]]
 ) -> pb.AlterPartitionRequest:
     return pb.AlterPartitionRequest(
         broker_id=broker_id,

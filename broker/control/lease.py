@@ -17,10 +17,8 @@ it does on the controller (`controller/active/failure_detector.py`). The times c
 clock, so a lease expires even while the process is paused.
 """
 
-from klamm.common.ids import Offset
+from klamm.common.ids import NEVER_MS, Offset
 from klamm.rpc.liveness import LEASE_MS, LEASE_WANTED_MS, SESSION_GRACE_MS
-
-_NEVER_MS = 1 << 62
 
 
 class LeaderLease:
@@ -47,7 +45,7 @@ class LeaderLease:
                 partitions.
         """
         self.is_fenced = is_fenced
-        self._session_end_ms = _NEVER_MS
+        self._session_end_ms = NEVER_MS
         if lease_offset is not None:
             self._latest_grant = lease_offset, sent_ms + LEASE_MS
             self.on_applied(self.applied_offset)

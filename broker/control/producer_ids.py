@@ -10,8 +10,9 @@ producers can therefore start even if the quorum later loses its majority.
 import asyncio
 from typing import Protocol
 
+from broker.control.isr import BrokerEpochSource
 from klamm.common.errors import KlammError, UnreachableError
-from klamm.common.ids import NodeId, Offset
+from klamm.common.ids import NodeId
 from klamm.telemetry import logs
 from klamm.v1 import controller_pb2 as pb
 
@@ -32,13 +33,6 @@ class Allocator(Protocol):
     async def allocate_producer_ids(
         self, request: pb.AllocateProducerIdsRequest, timeout_ms: int = ...
     ) -> pb.AllocateProducerIdsResponse: ...
-
-
-class BrokerEpochSource(Protocol):
-    """The part of BrokerSession that is used here."""
-
-    @property
-    def broker_epoch(self) -> Offset: ...
 
 
 class ProducerIds:

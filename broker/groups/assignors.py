@@ -14,8 +14,7 @@ from operator import attrgetter
 from typing import NamedTuple
 from uuid import UUID
 
-TopicIdPartition = tuple[UUID, int]
-"""A topic id and a partition."""
+from klamm.common.ids import TopicIdPartition
 
 Partitions = frozenset[TopicIdPartition]
 

@@ -21,17 +21,10 @@ from dataclasses import dataclass
 
 from broker.coordination.memory import ENTRY_BYTES
 from broker.coordination.result import CoordinatorResult, DelayedResponses, RequestHandle
-from broker.groups.group import (
-    NEVER_MS,
-    Client,
-    Group,
-    GroupContext,
-    GroupKey,
-    GroupRecord,
-    GroupState,
-)
+from broker.groups.group import Client, Group, GroupContext, GroupKey, GroupRecord, GroupState
 from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NEVER_MS
 from klamm.protocol.consumer_protocol import assignment, encode_assignment, subscribed_topics
 from klamm.protocol.messages.join_group import (
     JoinGroupRequest,

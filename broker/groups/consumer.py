@@ -25,14 +25,7 @@ from uuid import UUID
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
 from broker.coordination.result import CoordinatorResult, DelayedResponses, RequestHandle
 from broker.groups import topic_patterns
-from broker.groups.assignors import (
-    ASSIGNORS,
-    NO_PARTITIONS,
-    Partitions,
-    TopicIdPartition,
-    by_topic,
-    metadata_hash,
-)
+from broker.groups.assignors import ASSIGNORS, NO_PARTITIONS, Partitions, by_topic, metadata_hash
 from broker.groups.consumer_records import (
     ASSIGNMENT,
     CURRENT,
@@ -49,7 +42,6 @@ from broker.groups.consumer_records import (
 )
 from broker.groups.group import (
     FIRST_EPOCH,
-    NEVER_MS,
     Client,
     Group,
     GroupContext,
@@ -60,7 +52,7 @@ from broker.groups.group import (
 from broker.groups.target_assignment import AssignmentInputs, Subscription, TargetAssignments
 from broker.groups.topic_patterns import ALL_TOPICS_VISIBLE, TopicPatterns, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicId
+from klamm.common.ids import NEVER_MS, TopicId, TopicIdPartition
 from klamm.metadata.image import TopicsImage
 from klamm.protocol import consumer_protocol
 from klamm.protocol.messages.consumer_group_heartbeat import (

@@ -17,7 +17,8 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from broker.groups.assignors import NO_PARTITIONS, Partitions, TopicIdPartition, by_topic
+from broker.groups.assignors import NO_PARTITIONS, Partitions, by_topic
+from klamm.common.ids import TopicIdPartition
 from klamm.protocol.embedded import Embedded
 from klamm.protocol.schema import (
     ZERO_UUID,

@@ -7,7 +7,6 @@ Classic members see this as an ordinary rebalance.
 """
 
 from broker.groups import consumer_records
-from broker.groups.assignors import TopicIdPartition
 from broker.groups.classic import ELEMENTS_READ_MAX, ClassicGroup, Member
 from broker.groups.consumer import ConsumerGroup, classic_assignment, to_id_partitions
 from broker.groups.consumer_records import (
@@ -20,6 +19,7 @@ from broker.groups.consumer_records import (
 )
 from broker.groups.group import FIRST_EPOCH, Client, GroupContext, GroupKey, GroupRecord
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicIdPartition
 from klamm.protocol.consumer_protocol import (
     PROTOCOL_TYPE,
     assignment,

@@ -21,9 +21,9 @@ from enum import StrEnum
 from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 from broker.coordination.result import CoordinatorResult, DelayedResponses
-from broker.groups.assignors import TopicIdPartition
 from broker.groups.topic_patterns import ALL_TOPICS_VISIBLE, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicIdPartition
 from klamm.metadata.image import TopicsImage
 
 FIRST_EPOCH = 1
@@ -34,7 +34,6 @@ REMOVED_CHARACTERS_MAX = 16_000
 This keeps the batch far below the default `message.max.bytes`; an oversized batch would fail
 forever."""
 
-NEVER_MS = 1 << 62
 
 Member = TypeVar("Member")
 

@@ -25,7 +25,7 @@ from broker.groups.consumer import ConsumerGroup
 from broker.groups.conversion import to_classic, to_consumer
 from broker.groups.group import GroupContext, GroupKey, GroupLimits, GroupRecord, GroupState
 from broker.groups.group_records import CommittedOffset, OffsetKey
-from broker.groups.offset_topics import PartitionKey, check_not_older
+from broker.groups.offset_topics import check_not_older
 from broker.groups.pending_offsets import PendingOffsets, TransactionalOffset, UncommittedChanges
 from broker.groups.share import ShareGroup
 from broker.groups.topic_patterns import ALL_TOPICS_VISIBLE, VisibleTopics
@@ -35,7 +35,7 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import LOG_START, Offset
+from klamm.common.ids import LOG_START, Offset, PartitionKey
 from klamm.common.time_slices import TimeSlices
 from klamm.metadata.image import MetadataImage
 from klamm.storage.record_batch import BatchHeader, read_records

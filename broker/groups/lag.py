@@ -9,11 +9,10 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from broker.groups.group_partition import GroupPartition
-from broker.groups.offset_topics import PartitionKey
 from broker.peers import Connect, Link
 from broker.replica.manager import ReplicaManager
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.ids import NO_NODE, NodeId, PartitionKey
 from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.image import MetadataImage

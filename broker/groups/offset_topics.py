@@ -13,10 +13,8 @@ from collections.abc import Iterable, Mapping
 
 from broker.groups.group_records import CommittedOffset
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import PartitionKey
 from klamm.metadata.image import MetadataImage
-
-PartitionKey = tuple[str, int]
-"""A topic and a partition."""
 
 
 def check_not_older(

@@ -21,14 +21,12 @@ from broker.coordination.result import CoordinatorResult
 from broker.groups.assignors import (
     NO_PARTITIONS,
     Partitions,
-    TopicIdPartition,
     assign_shared,
     by_topic,
     metadata_hash,
 )
 from broker.groups.group import (
     FIRST_EPOCH,
-    NEVER_MS,
     Client,
     Group,
     GroupContext,
@@ -47,7 +45,7 @@ from broker.groups.share_records import (
     partition_of,
 )
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicId
+from klamm.common.ids import NEVER_MS, TopicId, TopicIdPartition
 from klamm.metadata.image import TopicsImage
 from klamm.protocol.messages.share_group_heartbeat import (
     Assignment,

@@ -12,7 +12,7 @@ Kafka's record types 12 to 15 are not needed, because assignments are computed f
 
 from uuid import UUID
 
-from broker.groups.assignors import TopicIdPartition
+from klamm.common.ids import TopicIdPartition
 from klamm.protocol.embedded import Embedded
 from klamm.protocol.messages.write_share_group_state import StateBatch
 from klamm.protocol.schema import Int32, Int64, String, array, message

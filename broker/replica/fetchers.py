@@ -7,15 +7,13 @@ from broker.replica.fetcher import Fetcher, FollowedPartition
 from broker.replica.link import Connect
 from broker.replica.throttles import FollowerThrottle
 from klamm.common.clock import Clock
-from klamm.common.ids import NO_NODE, NodeId, TopicId
+from klamm.common.ids import NO_NODE, NodeId, TopicIdPartition
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import Endpoint
 from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
-
-PartitionKey = tuple[TopicId, int]
 
 
 class Fetchers:
@@ -36,7 +34,7 @@ class Fetchers:
         self._broker_epoch = broker_epoch
         self._connect = connect
         self._throttle = throttle
-        self._leaders_by_partition: dict[PartitionKey, tuple[NodeId, FollowedPartition]] = {}
+        self._leaders_by_partition: dict[TopicIdPartition, tuple[NodeId, FollowedPartition]] = {}
         self._fetchers: dict[NodeId, Fetcher] = {}
         self._without_listener: set[NodeId] = set()
         """Brokers that lacked the inter-broker listener when they were to be followed."""
@@ -163,5 +161,5 @@ class Fetchers:
         return broker.endpoint(self._config.inter_broker_listener_name)
 
 
-def _key(partition: FollowedPartition) -> PartitionKey:
+def _key(partition: FollowedPartition) -> TopicIdPartition:
     return (partition.topic_id, partition.name.partition)

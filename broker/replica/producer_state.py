@@ -18,13 +18,9 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import Offset
+from klamm.common.ids import NO_OFFSET, Offset
 from klamm.common.persistent_map import Map
-
-NO_PRODUCER_ID = -1
-"""The producer is not idempotent."""
-
-NO_SEQUENCE = -1
+from klamm.storage.record_batch import NO_SEQUENCE
 
 SEQUENCE_MAX = (1 << 31) - 1
 """The largest sequence number; the next one is 0."""
@@ -35,7 +31,6 @@ EPOCH_MAX = 32_767
 TRANSACTION_V2 = 2
 """The first transaction version in which the epoch is bumped at the end of every transaction."""
 
-NO_OFFSET = Offset(-1)
 
 REMEMBERED_BATCHES_MAX = 5
 

@@ -33,8 +33,6 @@ from broker.replica.aborted_transactions import (
 )
 from broker.replica.markers import read_marker
 from broker.replica.producer_state import (
-    NO_OFFSET,
-    NO_PRODUCER_ID,
     NO_PRODUCERS,
     PRODUCERS_MAX,
     IncomingBatch,
@@ -48,11 +46,11 @@ from broker.replica.producer_state import (
     without_expired,
 )
 from klamm.common.errors import CorruptLogError, LostRecordsError
-from klamm.common.ids import NO_EPOCH, Offset, OffsetAndEpoch
+from klamm.common.ids import NO_EPOCH, NO_OFFSET, Offset, OffsetAndEpoch
 from klamm.storage.checksummed_text import join_with_checksum, verify_json
 from klamm.storage.epochs import EpochChain
 from klamm.storage.log import Log
-from klamm.storage.record_batch import BatchHeader, iter_batches
+from klamm.storage.record_batch import NO_PRODUCER_ID, BatchHeader, iter_batches
 
 SAVE_INTERVAL_BATCHES = 512
 """Number of producers' batches between two saved tables."""

@@ -25,8 +25,7 @@ from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
 from klamm.common.errors import ApiError, ErrorCode
-
-NEVER_MS = 1 << 62
+from klamm.common.ids import NEVER_MS
 
 
 class RecordState(IntEnum):

@@ -9,12 +9,12 @@ from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs, share_configs
 from broker.shares.dead_letters import DeadLetters
 from broker.shares.deliveries import FINISHED_STATES, DeliveryLimits, OffsetRun
-from broker.shares.sessions import MemberKey, ShareSession, ShareSessions, TopicIdPartition
+from broker.shares.sessions import MemberKey, ShareSession, ShareSessions
 from broker.shares.share_partition import SharePartition, SharePartitionServices
 from broker.shares.stored_state import ShareStateClient, runs_of
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import Offset, TopicId, TopicPartition
+from klamm.common.ids import Offset, TopicId, TopicIdPartition, TopicPartition
 from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.faults.recorded import SharedRecords

@@ -10,9 +10,9 @@ SharePartitionManager and ShareSessionCache.
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from uuid import UUID
 
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicIdPartition
 
 INITIAL_EPOCH = 0
 FINAL_EPOCH = -1
@@ -22,8 +22,6 @@ PARTITIONS_MAX = 2_000
 """The maximum number of partitions in a session. A fetch may examine all of them, at about 10 µs
 each."""
 
-TopicIdPartition = tuple[UUID, int]
-"""A topic id and a partition."""
 
 MemberKey = tuple[str, str]
 """A group id and a member id."""

@@ -23,7 +23,6 @@ from broker.coordination.record_writer import resolve
 from broker.fetch.session import WatchedPartition
 from broker.replica.partition import Partition
 from broker.shares.deliveries import (
-    NEVER_MS,
     Acknowledgement,
     AcquiredRange,
     AcquireLimits,
@@ -36,7 +35,7 @@ from broker.shares.reading import fill_selection
 from broker.shares.selection import FetchBudget, Selection
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NO_NODE, Offset
+from klamm.common.ids import NEVER_MS, NO_NODE, Offset
 from klamm.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)

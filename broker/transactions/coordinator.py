@@ -28,6 +28,7 @@ from klamm.common.ids import TopicPartition
 from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.image import MetadataImage
+from klamm.storage.record_batch import NO_PRODUCER_ID
 from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -185,7 +186,7 @@ class TransactionCoordinator:
         next epoch needs one, or else NO_PRODUCER_ID."""
         entry = await partition.wait_until_changeable(transactional_id)
         if entry.transaction is not None and not state.is_last_epoch(entry.transaction.epoch):
-            return entry, state.NO_PRODUCER_ID
+            return entry, NO_PRODUCER_ID
         try:
             new_id = await self._producer_ids.next_id(PRODUCER_ID_TIMEOUT_MS)
         except KlammError as error:

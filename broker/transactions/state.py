@@ -22,8 +22,7 @@ from enum import IntEnum
 from broker.replica.producer_state import EPOCH_MAX, TRANSACTION_V2, ProducerEpoch
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
-
-NO_PRODUCER_ID = -1
+from klamm.storage.record_batch import NO_PRODUCER_ID
 
 
 class TransactionStatus(IntEnum):

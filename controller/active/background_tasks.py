@@ -28,7 +28,7 @@ from controller.plan.view import View
 from klamm.common.clock import Clock
 from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import KlammError, NotControllerError
-from klamm.common.ids import NodeId, Offset
+from klamm.common.ids import NEVER_MS, NodeId, Offset
 from klamm.config.controller import ControllerConfig
 from klamm.config.dynamic_keys import MIN_INSYNC
 from klamm.directory import InitialUsers
@@ -63,9 +63,6 @@ RETRY_MS = 20
 
 PLANNING_RETRY_MS = 5_000
 """How long to wait before retrying a task that failed in planning."""
-
-NEVER_MS = 1 << 62
-"""The due time of a task that has nothing to do."""
 
 
 class PlanningError(Exception):

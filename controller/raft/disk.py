@@ -21,9 +21,9 @@ resigns does not run for election again until everything it appended is durable.
 from controller.raft import resign
 from controller.raft.effects import Effect, Effects, SendRequest
 from controller.raft.events import Moment
-from controller.raft.state import NEVER_MS, Follower, Leader, Progress, RaftState, Step
+from controller.raft.state import Follower, Leader, Progress, RaftState, Step
 from klamm.common.frozen import replace
-from klamm.common.ids import Offset
+from klamm.common.ids import NEVER_MS, Offset
 from klamm.quorum_status.events import LossReason
 
 DISK_FULL_MS = 3_000

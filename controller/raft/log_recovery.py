@@ -51,10 +51,10 @@ step in.
 from controller.raft.effects import Effects, SendRequest
 from controller.raft.events import Moment
 from controller.raft.messages import FetchResponse, VoteRequest, VoteResponse
-from controller.raft.state import END_UNKNOWN, Follower, RaftState, Recovering, Unattached
+from controller.raft.state import Follower, RaftState, Recovering, Unattached
 from controller.raft.voters import ReplicaKey
 from klamm.common.frozen import replace
-from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.ids import END_UNKNOWN, LOG_START, Epoch, Offset
 
 FIRST_START_DELAY_MS = (10, 30)
 """Minimum and maximum delay before a new cluster's first election. It gives the other voters time

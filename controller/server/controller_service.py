@@ -8,14 +8,14 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from controller.active.controller import ActiveController
-from controller.plan.brokers import NO_BROKER_EPOCH, Registration
+from controller.plan.brokers import Registration
 from controller.plan.isr import IsrResult
 from controller.quorum.quorum import Quorum
 from controller.server import requests, validation
 from controller.server.error_responder import ErrorResponder
 from controller.server.freshness import Freshness
 from klamm.common.errors import KlammError
-from klamm.common.ids import NodeId, Offset
+from klamm.common.ids import NO_BROKER_EPOCH, NodeId, Offset
 from klamm.metadata.strays import is_foreign
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1.controller_pb2_grpc import ControllerServiceServicer

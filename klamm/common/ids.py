@@ -1,6 +1,6 @@
-"""Types for ids, epochs and offsets.
+"""Types for ids, epochs and offsets, and the values that stand for "none" and "never".
 
-Each is a `NewType`, so that mypy finds mixed-up arguments, without a cost at run time.
+Each id is a `NewType`, so that mypy finds mixed-up arguments, without a cost at run time.
 """
 
 import base64
@@ -37,6 +37,23 @@ EPOCH_MAX = Epoch(2**31 - 2)
 in an int32."""
 
 LOG_START = Offset(0)
+NO_OFFSET = Offset(-1)
+
+END_UNKNOWN = NO_OFFSET
+"""The end offset of a follower that has not yet fetched in this leader epoch."""
+
+NO_BROKER_EPOCH = Offset(-1)
+"""The broker epoch of a broker, or of a log directory, that has not been registered. A real broker
+epoch is the offset of the registration's record."""
+
+NEVER_MS = 1 << 62
+"""A deadline that never passes."""
+
+PartitionKey = tuple[str, int]
+"""A topic's name and a partition. A plain tuple is faster to create than a `TopicPartition`."""
+
+TopicIdPartition = tuple[UUID, int]
+"""A topic's id and a partition."""
 
 
 @dataclass(frozen=True, slots=True, order=True)

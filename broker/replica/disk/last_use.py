@@ -25,7 +25,7 @@ from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
 
-from klamm.common.ids import NodeId
+from klamm.common.ids import NO_BROKER_EPOCH, NodeId, Offset
 from klamm.common.request_limits import INCARNATIONS_MAX
 from klamm.storage import checkpoint
 from klamm.storage.checkpoint import CLEAN_SHUTDOWN
@@ -41,9 +41,7 @@ BROKER_EPOCH = "broker-epoch"
 INCARNATION_SUFFIX = ".incarnation"
 _INCARNATION_FILE = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(INCARNATION_SUFFIX)}")
 
-NO_BROKER_EPOCH = -1
-"""The broker epoch of a directory that has none."""
-DAMAGED_EPOCH = 0
+DAMAGED_EPOCH = Offset(0)
 """The broker epoch of a corrupt file. It is older than any registration, so the controllers treat
 the directory as an old copy."""
 
@@ -190,7 +188,7 @@ class LastUse:
         """
         self._write(CLEAN_SHUTDOWN, _encode_epoch(epoch))
 
-    def _read_epoch(self, name: str, *, if_damaged: int) -> int:
+    def _read_epoch(self, name: str, *, if_damaged: Offset) -> Offset:
         path = self._directory / name
         if self._files.stat(path) is None:
             return NO_BROKER_EPOCH
@@ -239,10 +237,10 @@ def _encode_epoch(broker_epoch: int) -> bytes:
     return json.dumps({"version": 0, "brokerEpoch": broker_epoch}).encode()
 
 
-def parse_epoch(data: bytes) -> int:
+def parse_epoch(data: bytes) -> Offset:
     """Parse the broker epoch from a file in Kafka's `.kafka_cleanshutdown` format, or return -1."""
     try:
         epoch = json.loads(data)["brokerEpoch"]
     except (ValueError, KeyError, TypeError, RecursionError):
         return NO_BROKER_EPOCH
-    return epoch if type(epoch) is int and 0 <= epoch < 2**63 else NO_BROKER_EPOCH
+    return Offset(epoch) if type(epoch) is int and 0 <= epoch < 2**63 else NO_BROKER_EPOCH

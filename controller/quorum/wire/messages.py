@@ -23,9 +23,9 @@ from controller.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from controller.raft.state import END_UNKNOWN
 from controller.raft.voters import ReplicaKey
 from klamm.common.ids import (
+    END_UNKNOWN,
     EPOCH_MAX,
     NO_EPOCH,
     NO_NODE,

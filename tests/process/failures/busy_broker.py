@@ -9,9 +9,9 @@ import asyncio
 import sys
 from uuid import uuid4
 
-from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionConfig
+from broker.control.session import BrokerSession, Registration, SessionConfig
 from klamm.common.clock import SystemClock
-from klamm.common.ids import DirectoryId, NodeId, Offset
+from klamm.common.ids import NO_BROKER_EPOCH, DirectoryId, NodeId, Offset
 from klamm.controller_client.client import ControllerClient
 from klamm.metadata.records import Endpoint
 
@@ -27,7 +27,7 @@ async def main(cluster_id: str, *controllers: str) -> None:
         endpoints=(endpoint,),
         rack=None,
         directory_id=DirectoryId(uuid4()),
-        previous_broker_epoch=NOT_REGISTERED,
+        previous_broker_epoch=NO_BROKER_EPOCH,
     )
     times = SessionConfig(
         heartbeat_interval_ms=2_000, session_timeout_ms=9_000, registration_timeout_ms=60_000

@@ -19,7 +19,7 @@ from broker.api.context import BrokerServices
 from broker.api.list_offsets import offset_for_consumer
 from broker.app import HEARTBEATS_PER_SESSION, UNREACHABLE_MS_MAX
 from broker.control.directory_guard import DirectoryGuard
-from broker.control.session import NOT_REGISTERED, Registration, SessionConfig
+from broker.control.session import Registration, SessionConfig
 from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.long_work import LongWork
@@ -35,7 +35,7 @@ from controller.plan.losses import LostReplica, ReportedEnd
 from klamm import node
 from klamm.common.clock import Clock, RunningClock
 from klamm.common.errors import ApiError, StartError
-from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId
+from klamm.common.ids import NO_BROKER_EPOCH, NO_EPOCH, Epoch, NodeId, Offset, TopicId
 from klamm.config.broker import BrokerConfig
 from klamm.directory import DataDirectory, identify
 from klamm.metadata.delta import MetadataDelta
@@ -175,7 +175,7 @@ class SimBroker:
     @property
     def uptime(self) -> Offset:
         """The broker epoch of the running process."""
-        return NOT_REGISTERED if self.session is None else self.session.broker_epoch
+        return NO_BROKER_EPOCH if self.session is None else self.session.broker_epoch
 
     @property
     def is_stopping(self) -> bool:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from broker.api.declaration import Role
 from broker.api.served import APIS
-from broker.replica.producer_state import NO_PRODUCER_ID, ProducerEpoch
+from broker.replica.producer_state import ProducerEpoch
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
 from klamm.metadata.records import ResourceType
@@ -36,6 +36,7 @@ from klamm.storage.compression import Compression
 from klamm.storage.record_batch import (
     HEADER_BYTES,
     NO_PRODUCER_EPOCH,
+    NO_PRODUCER_ID,
     NO_SEQUENCE,
     build_batch,
     iter_batches,

@@ -5,11 +5,12 @@ Each is a `Story`, so in the end a read_committed consumer must get exactly the 
 
 import asyncio
 
+from klamm.common.ids import NO_OFFSET
 from klamm.metadata.records import ResourceType
 from klamm.storage.records import NewRecord
 from tests.sim.brokers.applications import OUT
 from tests.sim.brokers.copies import COMPACTED
-from tests.sim.brokers.stories import NO_OFFSET, Story
+from tests.sim.brokers.stories import Story
 from tests.sim.brokers.world import BROKERS, BrokersWorld
 
 

@@ -14,10 +14,10 @@ from broker.replica.disk.last_use import BROKER_EPOCH, LastUse
 from broker.replica.disk.log_directory import LogDirectory
 from broker.replica.disk.strays import FollowedHistory
 from controller.plan import brokers, create_partitions, producer_ids
-from controller.plan.brokers import NO_BROKER_EPOCH, Registration
+from controller.plan.brokers import Registration
 from controller.plan.partition_leaders import Changes, Update
 from controller.recovery import epoch_bump
-from klamm.common.ids import EPOCH_JUMP, TopicId
+from klamm.common.ids import EPOCH_JUMP, NO_BROKER_EPOCH, TopicId
 from klamm.metadata.image import BrokerImage, MetadataImage, PartitionImage
 from klamm.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch

@@ -6,7 +6,6 @@ from dataclasses import replace
 from typing import Any
 
 from broker.coordination.result import CoordinatorResult
-from broker.groups.assignors import TopicIdPartition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import SHARE_PARTITION_STATE, SharePartitionStateValue, key_of
 from broker.replica.partition import Partition as Replica
@@ -16,6 +15,7 @@ from broker.shares.partition_manager import SharePartitions
 from broker.shares.selection import Selection
 from broker.shares.share_partition import SharePartition, StoredDeliveries
 from broker.shares.stored_state import ShareStateClient
+from klamm.common.ids import TopicIdPartition
 from klamm.storage.record_batch import BatchHeader, peek_header
 from tests.sim.planting import Mutant, Patch
 

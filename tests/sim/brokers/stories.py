@@ -15,6 +15,7 @@ from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_OFFSET
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from klamm.protocol.messages.leave_group import LeaveGroupRequest
@@ -39,7 +40,6 @@ HEAD_START_S = 0.05
 
 READ_S_MAX = 10.0
 LAST = b"last"
-NO_OFFSET = -1
 
 
 def _name_in(partition: int, prefix: str) -> str:

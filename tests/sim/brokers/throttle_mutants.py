@@ -5,9 +5,10 @@ from dataclasses import replace
 
 from broker.quotas.replication import ReplicationQuota
 from broker.replica import leader
-from broker.replica.fetch_plan import FetchPlan, PartitionKey
+from broker.replica.fetch_plan import FetchPlan
 from broker.replica.partition import Partition
 from broker.replica.throttles import LeaderThrottle, Throttle
+from klamm.common.ids import TopicIdPartition
 from tests.sim.planting import Mutant, Patch, patched
 
 PROFILE = "throttles"
@@ -35,7 +36,7 @@ def _as_if_not_restarted(
     return _on_follower_fetched(replace(state, followers=followers), fetch, now_ms, active)
 
 
-def _unfollow_only(self: FetchPlan, key: PartitionKey, now_ms: int) -> None:
+def _unfollow_only(self: FetchPlan, key: TopicIdPartition, now_ms: int) -> None:
     with patched([(FetchPlan, "_unthrottle", lambda *_: None)]):
         _unfollow(self, key, now_ms)
 

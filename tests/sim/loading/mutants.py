@@ -13,9 +13,10 @@ from broker.groups.group import GroupKey
 from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.replica.producer_state_manager import ProducerStateManager
 from broker.transactions import transaction_records
-from broker.transactions.state import NO_PRODUCER_ID, Transaction
+from broker.transactions.state import Transaction
 from broker.transactions.transaction_partition import Change, TransactionPartition
 from klamm.common.ids import Offset
+from klamm.storage.record_batch import NO_PRODUCER_ID
 from tests.sim.planting import Mutant, Patch
 
 _replay_group = GroupPartition._replay_group

@@ -13,7 +13,6 @@ from controller.raft import effects as ef
 from controller.raft import events as ev
 from controller.raft import messages as ms
 from controller.raft.state import (
-    NEVER_MS,
     Candidate,
     Follower,
     Leader,
@@ -28,7 +27,7 @@ from controller.raft.state import (
 )
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
+from klamm.common.ids import NEVER_MS, NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.storage.epochs import EpochChain
 
 NOW = ev.Moment(now_ms=0, random=0.0)

@@ -9,11 +9,10 @@ from broker.groups import group_records
 from broker.groups.coordinator import GroupCoordinator
 from broker.groups.group_partition import GroupPartition
 from broker.groups.group_records import CommittedOffset, OffsetKey, TopicIdentity
-from broker.groups.offset_topics import PartitionKey
 from broker.groups.pending_offsets import PendingOffsets, UncommittedChanges
 from broker.replica.manager import TopicsDelta
 from klamm.common.errors import ApiError
-from klamm.common.ids import Offset, TopicId
+from klamm.common.ids import Offset, PartitionKey, TopicId
 from klamm.metadata.image import MetadataImage
 from klamm.protocol.schema import ZERO_UUID
 from klamm.storage.record_batch import OFFSET_MAX

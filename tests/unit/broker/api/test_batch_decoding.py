@@ -7,6 +7,7 @@ import pytest
 
 from broker import records_thread
 from broker.api import batch_decoding
+from klamm.common.ids import PartitionKey
 from tests.deadline import DEADLINE_S
 
 
@@ -14,9 +15,7 @@ async def test_a_trip_ends_after_its_time(monkeypatch: pytest.MonkeyPatch) -> No
     order: list[str] = []
     monkeypatch.setattr("time.thread_time", lambda: 0.002 * len(order))
 
-    def request(
-        name: str, batches: int
-    ) -> dict[batch_decoding.PartitionKey, batch_decoding.DecodeTask]:
+    def request(name: str, batches: int) -> dict[PartitionKey, batch_decoding.DecodeTask]:
         def decode_batch() -> memoryview:
             order.append(name)
             return memoryview(b"")

@@ -10,9 +10,9 @@ from uuid import UUID
 
 import pytest
 
-from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionConfig
+from broker.control.session import BrokerSession, Registration, SessionConfig
 from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
-from klamm.common.ids import DirectoryId, NodeId, Offset
+from klamm.common.ids import NO_BROKER_EPOCH, DirectoryId, NodeId, Offset
 from klamm.controller_client.client import ControllerClient
 from klamm.metadata.codec import features_from_proto
 from klamm.metadata.features import supported
@@ -86,7 +86,7 @@ def registration() -> Registration:
         endpoints=(),
         rack=None,
         directory_id=DirectoryId(UUID(int=2)),
-        previous_broker_epoch=NOT_REGISTERED,
+        previous_broker_epoch=NO_BROKER_EPOCH,
     )
 
 

@@ -11,8 +11,9 @@ import pytest
 from broker.coordination.result import CoordinatorResult, DelayedResponses
 from broker.groups import classic
 from broker.groups.classic import ClassicGroup
-from broker.groups.group import NEVER_MS, Client, GroupContext, GroupLimits, GroupState
+from broker.groups.group import Client, GroupContext, GroupLimits, GroupState
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import NEVER_MS
 from klamm.protocol.messages.join_group import (
     JoinGroupRequest,
     JoinGroupRequestProtocol,

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from broker.replica.producer_state import NO_OFFSET
 from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_OFFSET
 from tests.unit.broker.api.produce_and_fetch import request, row, send
 from tests.unit.broker.api.worlds import Replicas, batch, partition_image
 

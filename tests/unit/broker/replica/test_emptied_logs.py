@@ -8,9 +8,8 @@ import pytest
 
 from broker.replica import expiry, producer_state_manager, recovery_points
 from broker.replica.partition import Partition
-from broker.replica.producer_state import NO_OFFSET
 from broker.replica.producer_state_manager import ProducerStateManager
-from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.ids import NO_EPOCH, NO_NODE, NO_OFFSET, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.time_slices import TimeSlices
 from klamm.metadata.image import PartitionImage
 from klamm.storage.epochs import EpochChain

@@ -1,7 +1,8 @@
 """Brokers export metrics about their partitions, and about each topic under Kafka's names."""
 
 from broker.replica.gauges import topic_metrics
-from broker.replica.producer_state import NO_OFFSET, Marker
+from broker.replica.producer_state import Marker
+from klamm.common.ids import NO_OFFSET
 from klamm.telemetry import metrics
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
 

@@ -20,7 +20,7 @@ from broker.replica.leader import (
     ProposeIsr,
 )
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.ids import END_UNKNOWN, Epoch, NodeId, Offset
 from tests.unit.broker.api.worlds import ME, THREE, TWO
 from tests.unit.broker.replica.brokers import ACTIVE, LAG_MS, NOW_MS, epoch_state, led_image
 
@@ -110,7 +110,7 @@ def test_a_new_leader_epoch_forgets_the_followers_offsets() -> None:
         active_brokers=ACTIVE,
     )
     assert effects == ()
-    assert all(follower.end_offset == leader.END_UNKNOWN for follower in state.followers)
+    assert all(follower.end_offset == END_UNKNOWN for follower in state.followers)
     assert not leader.knows_high_watermark(state)
 
 

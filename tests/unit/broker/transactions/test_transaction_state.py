@@ -10,6 +10,7 @@ from broker.transactions import state
 from broker.transactions.state import Transaction, TransactionStatus
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
+from klamm.storage.record_batch import NO_PRODUCER_ID
 
 ONE = TopicPartition("t", 1)
 TWO = TopicPartition("t", 2)
@@ -168,10 +169,10 @@ def test_the_end_of_a_transaction_in_version_0(
     before = known(status)
     if after is None:
         with pytest.raises(ApiError) as raised:
-            state.end_transaction(before, MINE, is_commit, 0, state.NO_PRODUCER_ID, NOW_MS)
+            state.end_transaction(before, MINE, is_commit, 0, NO_PRODUCER_ID, NOW_MS)
         assert raised.value.code is ErrorCode.INVALID_TXN_STATE
         return
-    made = state.end_transaction(before, MINE, is_commit, 0, state.NO_PRODUCER_ID, NOW_MS)
+    made = state.end_transaction(before, MINE, is_commit, 0, NO_PRODUCER_ID, NOW_MS)
     assert made.status is after
     assert made.producer == MINE, "the epoch must not change"
     assert (made is before) == (status is after)
@@ -180,34 +181,34 @@ def test_the_end_of_a_transaction_in_version_0(
 @pytest.mark.parametrize("is_commit", [COMMIT, ABORT])
 def test_in_version_2_the_epoch_increases_with_each_transaction(is_commit: bool) -> None:
     opened = known(TransactionStatus.ONGOING, version=2)
-    made = state.end_transaction(opened, MINE, is_commit, 2, state.NO_PRODUCER_ID, NOW_MS)
+    made = state.end_transaction(opened, MINE, is_commit, 2, NO_PRODUCER_ID, NOW_MS)
     assert made.producer == (ID, 6)
     assert made.epoch == 6, "markers need the new epoch, so that late records are refused"
     done = state.complete_transaction(made, NOW_MS)
-    assert state.end_transaction(done, MINE, is_commit, 2, state.NO_PRODUCER_ID, NOW_MS) is done, (
+    assert state.end_transaction(done, MINE, is_commit, 2, NO_PRODUCER_ID, NOW_MS) is done, (
         "a retry must succeed"
     )
     with pytest.raises(ApiError) as raised:
-        state.end_transaction(done, MINE, not is_commit, 2, state.NO_PRODUCER_ID, NOW_MS)
+        state.end_transaction(done, MINE, not is_commit, 2, NO_PRODUCER_ID, NOW_MS)
     expected = ErrorCode.INVALID_TXN_STATE if is_commit else ErrorCode.PRODUCER_FENCED
     assert raised.value.code is expected
     # The next transaction has begun, and the request is late.
     later = state.add_partitions(done, done.producer, frozenset([TWO]), 2, NOW_MS)
     with pytest.raises(ApiError) as raised:
-        state.end_transaction(later, MINE, is_commit, 2, state.NO_PRODUCER_ID, NOW_MS)
+        state.end_transaction(later, MINE, is_commit, 2, NO_PRODUCER_ID, NOW_MS)
     assert raised.value.code is ErrorCode.PRODUCER_FENCED
 
 
 def test_in_version_2_an_empty_transaction_can_be_aborted() -> None:
     """The producer may not know whether any of its records were stored."""
-    made = state.end_transaction(known(version=2), MINE, ABORT, 2, state.NO_PRODUCER_ID, NOW_MS)
+    made = state.end_transaction(known(version=2), MINE, ABORT, 2, NO_PRODUCER_ID, NOW_MS)
     assert (made.status, made.partitions, made.epoch) == (
         TransactionStatus.PREPARE_ABORT,
         frozenset(),
         6,
     )
     with pytest.raises(ApiError) as raised:
-        state.end_transaction(known(version=2), MINE, COMMIT, 2, state.NO_PRODUCER_ID, NOW_MS)
+        state.end_transaction(known(version=2), MINE, COMMIT, 2, NO_PRODUCER_ID, NOW_MS)
     assert raised.value.code is ErrorCode.INVALID_TXN_STATE
 
 
@@ -219,13 +220,13 @@ def test_in_version_2_a_new_producer_id_follows_the_last_epoch() -> None:
     assert made.producer == (NEW_ID, 0)
     done = state.complete_transaction(made, NOW_MS)
     assert (done.producer, done.producer_id) == ((NEW_ID, 0), NEW_ID)
-    assert state.end_transaction(done, last, COMMIT, 2, state.NO_PRODUCER_ID, NOW_MS) is done, (
+    assert state.end_transaction(done, last, COMMIT, 2, NO_PRODUCER_ID, NOW_MS) is done, (
         "a retry must succeed"
     )
 
 
 def test_fencing_aborts_the_transaction() -> None:
-    made = state.fence_producer(known(TransactionStatus.ONGOING), state.NO_PRODUCER_ID, NOW_MS)
+    made = state.fence_producer(known(TransactionStatus.ONGOING), NO_PRODUCER_ID, NOW_MS)
     assert (made.status, made.epoch, made.partitions) == (
         TransactionStatus.PREPARE_ABORT,
         6,
@@ -251,11 +252,9 @@ def test_a_producer_goes_on_after_its_transaction_took_too_long(
     first = begun(done, late)
     assert (first.producer, first.status) == (after, TransactionStatus.EMPTY)
     assert begun(first, late).producer == after, "a retry must succeed"
-    assert (
-        state.end_transaction(done, late, ABORT, 2, state.NO_PRODUCER_ID, NOW_MS).producer == after
-    )
+    assert state.end_transaction(done, late, ABORT, 2, NO_PRODUCER_ID, NOW_MS).producer == after
     with pytest.raises(ApiError) as raised:
-        state.end_transaction(done, late, COMMIT, 2, state.NO_PRODUCER_ID, NOW_MS)
+        state.end_transaction(done, late, COMMIT, 2, NO_PRODUCER_ID, NOW_MS)
     assert raised.value.code is ErrorCode.PRODUCER_FENCED, "Kafka Streams recovers from this one"
     assert state.add_partitions(
         done, ProducerEpoch(*after), frozenset([TWO]), 2, NOW_MS
@@ -265,7 +264,7 @@ def test_a_producer_goes_on_after_its_transaction_took_too_long(
 def test_a_producer_is_fenced_when_another_has_begun() -> None:
     """Whatever it did before."""
     prepared = state.end_transaction(
-        known(TransactionStatus.ONGOING), MINE, COMMIT, 2, state.NO_PRODUCER_ID, NOW_MS
+        known(TransactionStatus.ONGOING), MINE, COMMIT, 2, NO_PRODUCER_ID, NOW_MS
     )
     committed = state.complete_transaction(prepared, NOW_MS)
     for before, old in (
@@ -278,7 +277,7 @@ def test_a_producer_is_fenced_when_another_has_begun() -> None:
         other = begun(before)
         for is_commit in (COMMIT, ABORT):
             with pytest.raises(ApiError) as raised:
-                state.end_transaction(other, old, is_commit, 2, state.NO_PRODUCER_ID, NOW_MS)
+                state.end_transaction(other, old, is_commit, 2, NO_PRODUCER_ID, NOW_MS)
             assert raised.value.code is ErrorCode.PRODUCER_FENCED, before
         with pytest.raises(ApiError) as raised:
             begun(other, old)

@@ -6,12 +6,12 @@ from uuid import UUID
 import pytest
 
 from controller.plan import brokers, failover, losses
-from controller.plan.brokers import NO_BROKER_EPOCH, ProcessState, Registration
+from controller.plan.brokers import ProcessState, Registration
 from controller.plan.decision import Decision
 from controller.plan.topics import usable_brokers
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NO_NODE, DirectoryId, NodeId, Offset
+from klamm.common.ids import NO_BROKER_EPOCH, NO_NODE, DirectoryId, NodeId, Offset
 from klamm.metadata.features import supported
 from klamm.metadata.records import (
     BrokerRegistrationChangeRecord,

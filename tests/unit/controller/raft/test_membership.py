@@ -30,14 +30,7 @@ from controller.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from controller.raft.state import (
-    NEVER_MS,
-    Follower,
-    Leader,
-    RaftState,
-    Resigned,
-    check_quorum_deadline_ms,
-)
+from controller.raft.state import Follower, Leader, RaftState, Resigned, check_quorum_deadline_ms
 from controller.raft.step import step
 from controller.raft.voters import (
     AddVoter,
@@ -47,7 +40,7 @@ from controller.raft.voters import (
     VoterChange,
     VoterSet,
 )
-from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
+from klamm.common.ids import NEVER_MS, DirectoryId, Epoch, NodeId, Offset
 from tests.unit.controller.raft.voter import (
     EPOCH,
     FOLLOWER,

@@ -5,9 +5,9 @@ from dataclasses import replace
 from controller.raft.effects import SendRequest
 from controller.raft.events import LogFlushed, Moment, ProposalMade, RequestReceived, TimePassed
 from controller.raft.messages import EndQuorumEpochRequest, FetchRequest, VoteRequest
-from controller.raft.state import NEVER_MS, Leader, RaftState, Resigned
+from controller.raft.state import Leader, RaftState, Resigned
 from controller.raft.step import step
-from klamm.common.ids import NodeId, Offset
+from klamm.common.ids import NEVER_MS, NodeId, Offset
 from tests.unit.controller.raft.voter import EPOCH, NOW, ask, at, key, leader, voter
 
 TIMEOUT_MS = 600
