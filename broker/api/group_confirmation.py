@@ -91,7 +91,7 @@ async def confirm_read(services: BrokerServices, context: RequestContext, group_
             if not (partition.is_leader and await replicas.acquire_lease()):
                 raise
 
-    if partition.partition.has_followers and not replicas.has_lease():
+    if partition.partition.has_followers and not replicas.session.has_lease:
         await _once_per_request(context, partition, commit_or_acquire_lease)
 
 

@@ -97,7 +97,9 @@ async def fetch(
         ],
     )
     replicas = services.replicas
-    is_idle = not replicas.in_session() and not any(result.records for result in results.values())
+    is_idle = not replicas.session.in_session and not any(
+        result.records for result in results.values()
+    )
     if is_idle and stale_leader.may_have_lost_leadership(replicas, session.partitions):
         raise RespondAndClose(response)
     return response

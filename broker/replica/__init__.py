@@ -1,6 +1,6 @@
 """Manages a broker's partition replicas, each of which is a leader or a follower.
 
-    metadata ──delta──▶ manager ──▶ Partition ── PartitionLog ── Log (klamm/storage)
+    metadata ──delta──▶ roles ────▶ Partition ── PartitionLog ── Log (klamm/storage)
                           │             │
               fetcher ◀───┤         role: leader | follower          pure:
       one for each leader │             │        leader, follower, producer_state, admission
@@ -8,7 +8,8 @@
                           │
                          isr ──AlterPartition──▶ broker/control
 
-    manager                 makes each replica a leader or follower, as the metadata says
+    manager                 loads and holds all replicas; the request handlers start here
+    roles                   makes each replica a leader or follower, as the metadata says
     disk/                   the log directory, and the checks that run on it at startup
     directory_state         the state machine of a replica's directory
     loss_verdict            decides whether a replica has lost records, and what to report

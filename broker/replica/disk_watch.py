@@ -48,7 +48,7 @@ class DiskWatch:
         """
         Args:
             abandon: Stops all replicas, and returns whether it has begun to report them; see
-                `ReplicaManager.abandon`.
+                `Roles.abandon`.
             are_reports_received: Returns whether the controllers have received all reports.
         """
         self._files = files

@@ -24,7 +24,7 @@ async def resign_if_unreachable(
     if not config.fast_failover_enable:
         return
     silence = context.follower_silence
-    if not context.in_session():
+    if not context.session.in_session:
         silence.on_broker_session_lost()
     limit_ms = config.replica_fetch_wait_max_ms + FOLLOWER_SILENCE_MS
     if silence.duration_ms() < limit_ms:

@@ -125,7 +125,7 @@ class DeadLetters:
                 for offset in range(max(first, run.first), run.last + 1)
             )
             run_by_offset = dict(islice(remaining, LETTERS_MAX))
-            size_max = self._replicas.topic_config(name).max_message_bytes - HEADER_BYTES
+            size_max = self._replicas.roles.topic_config(name).max_message_bytes - HEADER_BYTES
             originals: Mapping[int, NewRecord] = dict.fromkeys(run_by_offset, _NO_COPY)
             if configs.copies_dead_letters:
                 originals = await _read_originals(
@@ -186,7 +186,7 @@ class DeadLetters:
             rule = f"it must start with {prefix!r}" if prefix else "it must not start with __"
             raise _MisconfiguredError(f"errors.deadletterqueue.topic.name is {name!r}, but {rule}")
         if image.topics.named(name) is not None:
-            if not self._replicas.topic_config(name).errors_deadletterqueue_group_enable:
+            if not self._replicas.roles.topic_config(name).errors_deadletterqueue_group_enable:
                 raise _MisconfiguredError(f"topic {name} does not have {ENABLE_CONFIG}=true")
             return name
         if not config.dynamic.errors_deadletterqueue_auto_create_topics_enable:

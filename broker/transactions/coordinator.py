@@ -17,8 +17,9 @@ from broker.coordination.coordinated_partition import Entry, Work
 from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory, Owner
 from broker.coordination.record_writer import tombstone_batches
-from broker.replica.manager import ReplicaManager, TopicsDelta
+from broker.replica.manager import ReplicaManager
 from broker.replica.producer_state import TRANSACTION_V2, ProducerEpoch
+from broker.replica.roles import TopicsDelta
 from broker.transactions import state
 from broker.transactions.markers import MarkerSender
 from broker.transactions.state import Transaction, TransactionStatus

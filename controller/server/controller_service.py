@@ -133,7 +133,7 @@ class ControllerService(ControllerServiceServicer):
             )
         except KlammError as error:
             await self._error_responder.abort(context, error)
-        return pb.AlterPartitionResponse(results=map(_isr_result, results), committed_offset=end)
+        return pb.AlterPartitionResponse(results=map(isr_result, results), committed_offset=end)
 
     async def ReportLostReplicas(
         self, request: pb.ReportLostReplicasRequest, context: "Context"
@@ -168,7 +168,7 @@ class ControllerService(ControllerServiceServicer):
         )
 
 
-def _isr_result(result: IsrResult) -> pb.AlterPartitionResult:
+def isr_result(result: IsrResult) -> pb.AlterPartitionResult:
     return pb.AlterPartitionResult(
         topic_id=result.topic_id.bytes,
         partition=result.partition,

@@ -47,7 +47,7 @@ class RunningClock:
     """
 
     def __init__(self, system_clock: Clock) -> None:
-        self._system_clock = system_clock
+        self.system_clock = system_clock
         self._last_tick = system_clock.monotonic_ms(), 0
         """The machine's time at the last tick, and the total of the pauses before it. Threads read
         both atomically."""
@@ -56,15 +56,15 @@ class RunningClock:
 
     def monotonic_ms(self) -> int:
         tick_ms, paused_ms = self._last_tick
-        return min(self._system_clock.monotonic_ms(), tick_ms + TICK_MS + PAUSE_MS_MIN) - paused_ms
+        return min(self.system_clock.monotonic_ms(), tick_ms + TICK_MS + PAUSE_MS_MIN) - paused_ms
 
     def wall_ms(self) -> int:
-        return self._system_clock.wall_ms()
+        return self.system_clock.wall_ms()
 
     async def run(self) -> None:
         """Keep the clock going, until cancelled."""
         while True:
-            now_ms = self._system_clock.monotonic_ms()
+            now_ms = self.system_clock.monotonic_ms()
             (tick_ms, paused_ms) = self._last_tick
             pause_ms = max(0, now_ms - tick_ms - TICK_MS - PAUSE_MS_MIN)
             self._last_tick = now_ms, paused_ms + pause_ms

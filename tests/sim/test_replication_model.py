@@ -75,7 +75,6 @@ class RealBrokers(Scenario):
     def __init__(self, world: BrokersWorld, history: History, min_insync: int) -> None:
         super().__init__(world)
         world.network.is_slow = False
-        world.watches_disks = True
         world.settings["log_flush_offset_checkpoint_interval_ms"] = str(NEVER_MS)
         self._history = history
         self._min_insync = min_insync

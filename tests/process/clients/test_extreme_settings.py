@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer
 
-from klamm.common.ids import NodeId
 from klamm.config.broker import BrokerConfig
 from klamm.config.group_keys import GROUP_KEYS
 from klamm.config.keys import INT_MAX, ConfigKey, Kind, Scope
@@ -95,13 +94,6 @@ def _topic_key_of(name: str) -> str:
     return next((key for key, synonym in BROKER_SYNONYMS.items() if synonym == in_ms), "")
 
 
-class ExtremeWorld(ForgivingWorld):
-    settings: dict[str, str]
-
-    def config(self, node_id: NodeId) -> BrokerConfig:
-        return BrokerConfig.for_tests(**{"node.id": str(node_id), **self.settings})
-
-
 def try_on_simulated_brokers(key: ConfigKey, value: str, directory: Path) -> None:
     own = {key.name: value} if key.scope is Scope.GROUP else {}
     settings = {name.replace("_", "."): text for name, text in SETTINGS.items()}
@@ -125,11 +117,11 @@ def try_on_simulated_brokers(key: ConfigKey, value: str, directory: Path) -> Non
             self.world.check()
             assert all(broker.is_up for broker in self.world.brokers.values())
 
-    async def main(world: ExtremeWorld) -> None:
+    async def main(world: ForgivingWorld) -> None:
         world.settings = settings
         await world.run(Briefly(world), FaultProfile, 0)
 
-    loop.run(0, lambda made: main(ExtremeWorld(made)))
+    loop.run(0, lambda made: main(ForgivingWorld(made)))
 
 
 def try_on_a_real_node(key: ConfigKey, value: str, directory: Path) -> None:

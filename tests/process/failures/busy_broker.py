@@ -32,10 +32,8 @@ async def main(cluster_id: str, *controllers: str) -> None:
     times = SessionConfig(
         heartbeat_interval_ms=2_000, session_timeout_ms=9_000, registration_timeout_ms=60_000
     )
-    session = BrokerSession(
-        ControllerClient(controllers, is_node=True), registration, times, SystemClock()
-    )
-    await session.register()
+    session = BrokerSession(ControllerClient(controllers, is_node=True), times, SystemClock())
+    await session.register(registration)
     running = asyncio.create_task(session.run())
     session.on_applied(Offset(2**60))
     session.mark_ready()

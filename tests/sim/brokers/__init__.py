@@ -1,15 +1,17 @@
-"""Simulates whole brokers on one event loop with simulated time, network and disks. Replicas,
-groups, transactions and APIs are the real code.
+"""Simulates whole brokers on one event loop with simulated time, network and disks. Each is the
+real `broker.wiring.Broker`.
 
 controllers    the metadata log, and the active controller's decisions
 quorum         three controllers with their failure detectors, a model of elections, and pings
-session        a broker's real session, with a client that reaches these controllers
+controller_client   a broker's calls to these controllers
+metadata_follower   passes their log to a broker
 broker         a broker that can be killed and restarted, and its disk
 network        requests and responses between nodes: delayed, lost, or cut off
 fetch_connections   the connections and fetch sessions of consumers
 client         what all simulated clients have in common
 world          runs brokers, a scenario and faults together
 claims         checks in every run that what a broker calls flushed is durable
+leases         checks in every run that no leader is replaced while it holds a lease
 acknowledgements
                checks at each response to acks=all that the ISR has the records
 transaction_log

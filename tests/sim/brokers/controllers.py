@@ -1,11 +1,8 @@
-"""The metadata log and the controllers' real decisions. Metadata are only lost by `restore`.
-Brokers read the log with delay, sometimes several changes at once."""
+"""The metadata log and the controllers' real decisions. Metadata are only lost by `restore`."""
 
 from collections.abc import Callable, Mapping
-from random import Random
 from uuid import UUID
 
-from broker.replica.isr import IsrChange, IsrResponse
 from controller.active.id_allocator import ProducerIdAllocator
 from controller.plan import (
     brokers,
@@ -24,10 +21,8 @@ from controller.plan.losses import LostReplica, ReportedEnd
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.data_format import FORMAT, FORMAT_KEY
-from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.metadata import snapshot
-from klamm.metadata.delta import MetadataDelta
 from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_MAX
 from klamm.metadata.image import BrokerImage, MetadataImage
 from klamm.metadata.records import (
@@ -41,11 +36,6 @@ from klamm.metadata.records import (
 )
 
 PORT = 9092
-
-SNAPSHOTS = 0.05
-"""The share of reads that get a snapshot, as if the log had been shortened."""
-IN_PARTS = 0.7
-"""The share of the others that may end before the log does."""
 
 
 def host(broker_id: NodeId) -> str:
@@ -178,14 +168,18 @@ class SimulatedControllers:
         self._write(*brokers.unfence(self._view, self.image.brokers[broker]).records)
 
     def report(
-        self, broker: NodeId, uptime: Offset, lost: list[LostReplica], ends: list[ReportedEnd]
+        self,
+        broker: NodeId,
+        uptime: Offset,
+        lost: tuple[LostReplica, ...],
+        ends: tuple[ReportedEnd, ...],
     ) -> None:
         """Handle a broker's report of lost records.
 
         Raises:
             ApiError, LeaseHeldError.
         """
-        self._write(*losses.report(self._view, broker, uptime, tuple(lost), tuple(ends)).records)
+        self._write(*losses.report(self._view, broker, uptime, lost, ends).records)
 
     def move_leader(self, topic: str, partition: int, to: NodeId) -> None:
         """Elect a certain replica, if it is in the ISR."""
@@ -211,35 +205,26 @@ class SimulatedControllers:
         self._write(*reassignment.alter(self._view, [asked]).records)
 
     def alter_partition(
-        self, sender: NodeId, uptime: Offset, topic_id: TopicId, partition: int, change: IsrChange
-    ) -> IsrResponse:
-        asked = isr.IsrChange(
-            topic_id=topic_id,
-            partition=partition,
-            leader_epoch=change.leader_epoch,
-            partition_epoch=change.partition_epoch,
-            new_isr=tuple(
-                isr.IsrMember(broker_id=member.broker_id, broker_epoch=Offset(member.broker_epoch))
-                for member in change.members
-            ),
-        )
-        try:
-            decision = isr.alter(self._view, sender, uptime, (asked,), self.silent_brokers())
-        except ApiError:
-            return IsrResponse(error=ErrorCode.FENCED_LEADER_EPOCH)
-        before = self.image.topics
+        self, sender: NodeId, uptime: Offset, changes: tuple[isr.IsrChange, ...]
+    ) -> tuple[isr.IsrResult, ...]:
+        """Handle a leader's proposals.
+
+        Raises:
+            ApiError, LeaseHeldError.
+        """
+        decision = isr.alter(self._view, sender, uptime, changes, self.silent_brokers())
+        before = self.image.topics.by_id
         self._write(*decision.records)
-        if decision.records:
-            for member in change.isr:
-                if member not in before.by_id[topic_id].partitions[partition].isr:
-                    self.on_joined(topic_id, partition, change.leader_epoch, member)
-        (result,) = decision.results
-        return IsrResponse(
-            error=result.error,
-            leader_epoch=result.leader_epoch,
-            partition_epoch=result.partition_epoch,
-            isr=result.isr,
-        )
+        for change in changes:
+            if change.topic_id in before and decision.records:
+                old = before[change.topic_id].partitions[change.partition]
+                new = self.image.topics.by_id[change.topic_id].partitions[change.partition]
+                for member in new.isr:
+                    if member not in old.isr:
+                        self.on_joined(
+                            change.topic_id, change.partition, change.leader_epoch, member
+                        )
+        return decision.results
 
     def elections_outside_isr(self, topic: str, index: int) -> list[Epoch]:
         """The leader epochs of a partition whose leader was not in the ISR before."""
@@ -264,37 +249,3 @@ class SimulatedControllers:
             end = OffsetAndEpoch(Epoch(1), Offset(self.end + len(records)))
             self._view = self._view.replay(records, end)
             self.on_written()
-
-
-class LogReader:
-    """Reads the metadata for one process of a broker."""
-
-    def __init__(self, controllers: SimulatedControllers, rng: Random) -> None:
-        self._controllers = controllers
-        self._rng = rng
-        self._history = controllers.history
-        self._seen = 0
-
-    @property
-    def is_behind(self) -> bool:
-        return self._history is not self._controllers.history or self._seen < len(self._history)
-
-    def read(self, image: MetadataImage) -> tuple[MetadataDelta, MetadataImage]:
-        """The change from `image` by some more decisions, or by a snapshot, and the next image."""
-        controllers = self._controllers
-        if self._history is not controllers.history or self._rng.random() < SNAPSHOTS:
-            self._history = controllers.history
-            self._seen = len(self._history)
-            delta = snapshot.difference(image, controllers.image)
-            return delta, delta.apply(controllers.image.provenance)
-        delta = MetadataDelta(image)
-        last = image.provenance.offset
-        end = len(self._history)
-        if self._rng.random() < IN_PARTS:
-            end = self._rng.randint(self._seen + 1, end)
-        for first, records in self._history[self._seen : end]:
-            for offset, record in enumerate(records, first):
-                last = Offset(offset)
-                delta.replay(record, last)
-        self._seen = end
-        return delta, delta.apply(OffsetAndEpoch(Epoch(1), Offset(last + 1)))

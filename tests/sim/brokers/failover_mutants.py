@@ -1,18 +1,19 @@
 """Planted bugs in how failures are noticed. Klamm has had most of them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from broker.control.lease import LeaderLease
 from broker.replica import leader
 from broker.replica.partition import Partition
+from broker.wiring import Broker
 from controller.active import failure_detector, metadata_progress
 from controller.active.failure_detector import FailureDetector, Pings
 from controller.active.metadata_progress import MetadataProgress
 from klamm.common.clock import RunningClock
 from klamm.common.ids import Offset
-from klamm.metadata.image import BrokerImage
-from tests.sim.brokers.broker import SimBroker
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import BrokerImage, MetadataImage
 from tests.sim.brokers.quorum import SimController
 from tests.sim.planting import Mutant, Patch
 
@@ -30,6 +31,8 @@ _on_pings_ended = FailureDetector.on_pings_ended
 _lost_at_ms = FailureDetector.lost_at_ms
 _append_as_leader = Partition.append_as_leader
 _on_response = LeaderLease.on_response
+_new_session = Broker._new_session
+_publish_in_steps = Broker._publish_in_steps
 _on_progress = MetadataProgress.on_heartbeat
 
 
@@ -79,13 +82,18 @@ def _only_own_leases(self: FailureDetector, process: Any) -> int:
 
 
 def _as_acks_all(self: Partition, batch: memoryview, requires_min_isr: bool, *more: Any) -> Any:
-    return _append_as_leader(self, batch, not self._context.in_session(), *more)
+    return _append_as_leader(self, batch, not self._context.session.in_session, *more)
 
 
 def _whatever_is_applied(self: LeaderLease, sent_ms: int, **response: Any) -> None:
     if response["lease_offset"] is not None:
         response["lease_offset"] = Offset(0)
     _on_response(self, sent_ms, **response)
+
+
+def _reporting_first(self: Broker, delta: MetadataDelta, image: MetadataImage) -> Iterator[None]:
+    self.session.on_applied(image.provenance.offset)
+    yield from _publish_in_steps(self, delta, image)
 
 
 def _with_fixed(**fixed: Any) -> Callable[..., None]:
@@ -159,7 +167,7 @@ MUTANTS = (
     Mutant(
         "own pause counts against others",
         "a node that resumes finds its brokers silent and its followers behind",
-        _patch(RunningClock, "monotonic_ms", lambda self: self._system_clock.monotonic_ms()),
+        _patch(RunningClock, "monotonic_ms", lambda self: self.system_clock.monotonic_ms()),
         ALARMS,
     ),
     Mutant(
@@ -183,7 +191,7 @@ MUTANTS = (
     Mutant(
         "lease outlasts a pause",
         "a broker does not count its own pause against its lease",
-        _patch(SimBroker, "lease_clock", lambda self: self.running_clock),
+        _patch(Broker, "_new_session", lambda self, _clock: _new_session(self, self._clock)),
         LEASES,
     ),
     Mutant(
@@ -191,6 +199,12 @@ MUTANTS = (
         "a broker uses a lease before it has read that it has lost a partition",
         _patch(LeaderLease, "on_response", _whatever_is_applied),
         LEASES,
+    ),
+    Mutant(
+        "lease before roles",
+        "a broker reports metadata as applied, and so starts a lease, before it changes roles",
+        _patch(Broker, "_publish_in_steps", _reporting_first),
+        "records",
     ),
     Mutant(
         "deposed controller grants leases",

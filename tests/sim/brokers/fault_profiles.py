@@ -1,7 +1,7 @@
 """The faults that happen in a simulated world: processes are killed, also within a file operation,
 starts fail, machines lose power, disks are replaced, slow, full or damaged, processes stand still,
-clocks are wrong, links are cut or lose messages, leaders move, controllers fail over, topics are
-created again, and applications are started a second time."""
+clocks are wrong, links are cut or lose messages, leaders move, metadata lags, controllers fail
+over, topics are created again, and applications are started a second time."""
 
 import asyncio
 import errno
@@ -42,6 +42,10 @@ STALLS = 0.0, 0.05, 0.3
 """Possible shares of the work in threads that stalls on a slow disk."""
 FREEZE_S = 5.0, 10.0
 """The shortest and the longest freeze. Impatient clients move to the new leaders meanwhile."""
+LAGGING_MOVES = 0.5
+METADATA_LAG_S = 0.5, 1.5
+"""The share of moves during which the leader gets no metadata, and for how long. That is enough for
+its lease to end, and for it to be granted the next one."""
 MILD_RUNS = 0.25
 """In a profile with freezes, this share of the runs has only its `MILD_KINDS`. A frozen broker's
 state becomes stale only if the others make progress, which they rarely do under all faults."""
@@ -239,11 +243,22 @@ class Faults(FaultProfile):
         self.world.network.loss = self.world.rng.choice((0.01, 0.1))
 
     def _move(self) -> None:
-        """An operator moves a partition's leader."""
-        topic = self.world.rng.choice(list(self.scenario.topics))
+        """An operator moves a partition's leader. Sometimes the former leader learns of it late."""
+        world = self.world
+        topic = world.rng.choice(list(self.scenario.topics))
         index = self._partition()
-        move = partial(self.world.controllers.move_leader, topic, index, self._victim())
-        self.world.go_on(self.world.operate(move))
+        move = partial(world.controllers.move_leader, topic, index, self._victim())
+        world.go_on(world.operate(move))
+        found = world.controllers.image.topics.named(topic)
+        if found is not None and world.rng.random() < LAGGING_MOVES:
+            leader = found.partitions[index].leader
+            if leader in world.brokers:
+                world.go_on(self._delay_metadata(world.brokers[leader]))
+
+    async def _delay_metadata(self, broker: SimBroker) -> None:
+        broker.hears_metadata = False
+        await asyncio.sleep(self.world.rng.uniform(*METADATA_LAG_S))
+        broker.hears_metadata = True
 
     def _fail_over(self) -> None:
         """There is no active controller for a while; or there is one again."""

@@ -147,8 +147,8 @@ def cases() -> Iterator[Case]:
 class FlipWorld(BrokersWorld):
     """Brokers look for expired records often, so that a damaged timestamp has an effect."""
 
-    def config(self, node_id: NodeId) -> BrokerConfig:
-        return replace(super().config(node_id), log_retention_check_interval_ms=100)
+    def config(self, node_id: NodeId, **settings: str) -> BrokerConfig:
+        return replace(super().config(node_id, **settings), log_retention_check_interval_ms=100)
 
 
 class Flip(Scenario):

@@ -8,7 +8,7 @@ Leases        no record is lost that a leader has acknowledged with acks=1 while
 LastingCuts   all partitions take records with acks=all while links of a controller stay cut
 
 That no broker is elected while another one has a lease is checked in all scenarios, by
-`SimSession.check`.
+`LeaseChecks`.
 """
 
 import asyncio

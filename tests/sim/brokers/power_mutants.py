@@ -6,7 +6,7 @@ from typing import Any
 from broker.replica import leader
 from broker.replica.disk.checkpoint_files import CheckpointFiles
 from broker.replica.disk.last_use import LastUse
-from broker.replica.manager import ReplicaManager
+from broker.replica.roles import Roles
 from controller.plan import brokers, losses, unclean_recovery
 from controller.plan.losses import LostReplica
 from controller.plan.unclean_recovery import Length
@@ -102,7 +102,7 @@ MUTANTS = (
     Mutant(
         "ends are not reported after a start",
         "a person's election takes the shorter log, although both brokers run",
-        _patch(ReplicaManager, "_report_log_ends", lambda _: ()),
+        _patch(Roles, "_report_log_ends", lambda _: ()),
         "unclean election",
     ),
     Mutant(

@@ -4,12 +4,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from broker.api import list_offsets, produce
+from broker.api import list_offsets, produce, stale_leader
 from broker.replica import follower, leader, producer_state, refused_batches
 from broker.replica.context import AppendInfo, PartitionFetchParams, PartitionFetchResult
 from broker.replica.follower import FollowerState
 from broker.replica.leader import AdvanceHighWatermark, LeaderState, Step
-from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.replica.partition_log import PartitionLog
 from controller.plan import election, losses, partition_leaders
@@ -292,7 +291,7 @@ MUTANTS = (
         "a leader without a session and followers serves clients",
         lambda: [
             (Partition, "_may_be_replaced", lambda self, state: False),
-            (ReplicaManager, "in_session", lambda self: True),
+            (stale_leader, "may_have_lost_leadership", lambda replicas, partitions: False),
         ],
         "leases",
     ),

@@ -76,7 +76,6 @@ class SickDisks(Outages):
         self._hanging: set[SimBroker] = set()  # For membership only.
         self._old_read_s = 0.0
         self._may_be_lost: list[set[bytes]] = [set() for _ in BROKERS]
-        world.watches_disks = True
         # Kafka's default, so that no write is rescued by a follower's timeout.
         world.settings["replica_lag_time_max_ms"] = "30000"
         world.settings["replica_high_watermark_checkpoint_interval_ms"] = "5000"

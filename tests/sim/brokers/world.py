@@ -5,10 +5,12 @@ import itertools
 import random
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import count
 from typing import Any, ClassVar
 from unittest import mock
 
+from broker.control import publications
 from broker.coordination.coordinated_partition import CoordinatedPartition
 from broker.fetch import incremental
 from broker.listener import dispatch
@@ -21,6 +23,8 @@ from klamm.storage import segment_indexes
 from tests.sim.brokers.broker import Obstacle, SimBroker, SimClock
 from tests.sim.brokers.claims import FlushClaims
 from tests.sim.brokers.controllers import LeaseHeldError, SimulatedControllers
+from tests.sim.brokers.leases import LeaseChecks
+from tests.sim.brokers.metadata_follower import IMMEDIATE_STEPS_MAX, SlowTimeSlices
 from tests.sim.brokers.network import Network
 from tests.sim.brokers.quorum import Quorum, SimController
 from tests.sim.brokers.transaction_log import TransactionLog
@@ -51,6 +55,7 @@ SETTINGS = {
     "log_cleaner_backoff_ms": "300",
     "log_retention_check_interval_ms": "400",
     "transaction_abort_timed_out_transaction_cleanup_interval_ms": "200",
+    "klamm_controlled_shutdown_timeout_ms": "5000",
     "group_initial_rebalance_delay_ms": "0",
     "group_min_session_timeout_ms": "100",
     "group_consumer_heartbeat_interval_ms": "200",
@@ -78,8 +83,6 @@ class BrokersWorld:
         self.firewall = ""
         """What happens to connections from controllers to Kafka ports: "drops" or "rejects"."""
         self.settings = dict(SETTINGS)
-        self.watches_disks = False
-        """Whether brokers probe their disks, which only a scenario with failed disks needs."""
         self.before_exit: Callable[[SimBroker], None] = lambda _: None
         """Called when a broker's process ends, but its machine goes on."""
         self._not_begun: dict[Coroutine[Any, Any, None], None] = {}
@@ -87,20 +90,21 @@ class BrokersWorld:
         self.transaction_log = TransactionLog()
         self.process_numbers = count(1)
         self.controllers = SimulatedControllers(BROKERS)
-        self.controllers.on_written = self._check_leases
+        self.leases = LeaseChecks(self)
+        self.controllers.on_written = self.leases.check_all
         self.quorum = Quorum(self)
         self.brokers = {broker: SimBroker(self, broker) for broker in BROKERS}
         self.network.servers.update(self.brokers)
         self._errors: list[BaseException] = []
-        self._ids = 100
+        self._next_id = 101
 
     def found(self, error: BaseException) -> None:
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
         self._errors.append(error)
 
-    def config(self, node_id: NodeId) -> BrokerConfig:
-        return BrokerConfig.for_tests(node_id=str(node_id), **self.settings)
+    def config(self, node_id: NodeId, **settings: str) -> BrokerConfig:
+        return BrokerConfig.for_tests(**({"node_id": str(node_id)} | settings | self.settings))
 
     def connects(self, one: SimBroker | SimController, other: SimBroker | SimController) -> bool:
         """Whether both nodes respond to pings from each other."""
@@ -125,8 +129,12 @@ class BrokersWorld:
 
     async def next_id(self, timeout_ms: int) -> int:
         """A new producer id."""
-        self._ids += 1
-        return self._ids
+        return self.allocate_ids(1)
+
+    def allocate_ids(self, count: int) -> int:
+        """Return the first of this many new producer ids."""
+        self._next_id += count
+        return self._next_id - count
 
     async def run(
         self, scenario: "Scenario", faults: "Callable[[Scenario], FaultProfile]", rounds: int
@@ -143,6 +151,9 @@ class BrokersWorld:
             self.threads.installed(),
             FlushClaims(self).installed(),
             self.transaction_log.installed(),
+            self.leases.installed(),
+            mock.patch.object(publications, "IMMEDIATE_STEPS_MAX", IMMEDIATE_STEPS_MAX),
+            mock.patch.object(publications, "TimeSlices", partial(SlowTimeSlices, self)),
             mock.patch.object(incremental, "PORTION_PARTITIONS", portion_rows),
             mock.patch.object(fetcher, "PORTION_PARTITIONS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
@@ -159,7 +170,7 @@ class BrokersWorld:
             for broker in self.brokers.values():
                 broker.start()
             self.go_on(self.quorum.run())
-            while sum(broker.active for broker in self.controllers.image.brokers.values()) < 3:
+            while not all(broker.incarnation for broker in self.brokers.values()):
                 self.check()
                 assert self.loop.time() < WAIT_S, "the brokers do not start"
                 await asyncio.sleep(0.01)
@@ -200,11 +211,6 @@ class BrokersWorld:
             work.close()
 
     # What must hold.
-
-    def _check_leases(self) -> None:
-        for broker in self.brokers.values():
-            if broker.session is not None:
-                broker.session.check()
 
     def check(self) -> None:
         """Raise what was found so far.

@@ -27,7 +27,16 @@ from tests.sim.disk import SimFiles
 from tests.sim.offsets.model import Topic
 from tests.sim.partition.node import DATA, SteppedLoop
 from tests.unit.broker.api.asking import context_of
-from tests.unit.broker.api.worlds import ME, TWO, Delta, Losses, Proposals, broker, publish
+from tests.unit.broker.api.worlds import (
+    ME,
+    TWO,
+    Delta,
+    FakeSession,
+    Losses,
+    Proposals,
+    broker,
+    publish,
+)
 
 PARTITIONS = 2
 """Of each topic for which offsets are committed."""
@@ -87,7 +96,7 @@ class Broker:
             clock=clock,
             alter_partition=Proposals(),
             losses=Losses(),
-            broker_epoch=lambda: broker(ME).broker_epoch,
+            session=FakeSession(broker(ME).broker_epoch),
         )
         self.groups = GroupCoordinator(self.config, self.replicas, AdvancedClock(clock))
         self.has_follower = True

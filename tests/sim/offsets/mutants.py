@@ -10,7 +10,7 @@ from broker.groups.coordinator import GroupCoordinator
 from broker.groups.group_partition import GroupPartition
 from broker.groups.group_records import CommittedOffset, OffsetKey, TopicIdentity
 from broker.groups.pending_offsets import PendingOffsets, UncommittedChanges
-from broker.replica.manager import TopicsDelta
+from broker.replica.roles import TopicsDelta
 from klamm.common.errors import ApiError
 from klamm.common.ids import Offset, PartitionKey, TopicId
 from klamm.metadata.image import MetadataImage

@@ -11,7 +11,7 @@ from unittest import mock
 from broker.replica import compaction, expiry, recovery_points
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
-from klamm.common.ids import NodeId
+from klamm.common.ids import NodeId, Offset
 from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.storage.cleaner import KEY_BYTES
@@ -21,7 +21,7 @@ from tests.sim.disk import SimFiles
 from tests.sim.loop import SimulatedLoop
 from tests.sim.partition.model import Settings
 from tests.sim.threads import Killed
-from tests.unit.broker.api.worlds import TOPIC, Losses, Proposals
+from tests.unit.broker.api.worlds import TOPIC, FakeSession, Losses, Proposals
 
 T = TypeVar("T")
 
@@ -116,7 +116,7 @@ class Node:
             clock=self._clock,
             alter_partition=self.proposals,
             losses=self.losses,
-            broker_epoch=lambda: self.broker_epoch,
+            session=FakeSession(Offset(self.broker_epoch)),
             boot_id=f"boot {self._boots}",
         )
         self._loop.run(self.manager.load())

@@ -144,7 +144,7 @@ def _report_failed_log(process: Process) -> None:
 
 
 def fail_disk(process: Process, active: ActiveBrokers) -> None:
-    """As `ReplicaManager.abandon`, long after the last broker was fenced."""
+    """As `Roles.abandon`, long after the last broker was fenced."""
     assert process.image is not None, "it has a replica"
     ran = tuple(replica for replica in process.image.replicas if replica in active)
     standing = ReplicaStatus.of(process.image, process.me)._replace(previously_active=ran)

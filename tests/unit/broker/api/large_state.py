@@ -140,7 +140,7 @@ def _add_partitions(broker: OneBroker, state: State) -> None:
         partitions.append(partition_image(number, leader=leader, replicas=(leader,)))
     broker.metadata.write(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(partitions)))
     while broker.replicas.partition(TOPIC, state.local_partitions - 1) is None:
-        broker.replicas.create_next()
+        broker.replicas.roles.create_next()
 
 
 def _topics(state: State) -> Iterator[MetadataRecord]:

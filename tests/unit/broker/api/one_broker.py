@@ -228,6 +228,7 @@ class OneBroker:
         self.metadata = FakeMetadata()
         self.controllers = FakeControllers(self.metadata)
         admin: Any = self.controllers
+        self.session = worlds.FakeSession(Offset(0))
         self.replicas = ReplicaManager(
             config=self.config,
             files=SystemFiles(),
@@ -235,7 +236,7 @@ class OneBroker:
             clock=SystemClock(),
             alter_partition=NoProposals(),
             losses=Losses(),
-            broker_epoch=lambda: 0,
+            session=self.session,
         )
         self.clock = AdvancedClock(SystemClock())
         self.groups = GroupCoordinator(self.config, self.replicas, self.clock)

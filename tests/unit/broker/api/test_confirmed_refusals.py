@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
@@ -31,6 +30,7 @@ from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.one_broker import ME, OneBroker, RawClient
+from tests.unit.broker.api.worlds import FakeSession
 from tests.unit.broker.groups.coordinator import join
 from tests.unit.broker.transactions import steps
 
@@ -341,13 +341,10 @@ STABLE_OFFSETS = (
 
 
 @pytest.fixture
-def lease(one: OneBroker) -> Mock:
-    """Whether the broker holds a lease, which it does not at first. `use` records its requests."""
-    lease = Mock(return_value=False)
-    lease.use.side_effect = lambda: lease.return_value
-    one.replicas.has_lease = lease
-    one.replicas.use_lease = lease.use
-    return lease
+def session(one: OneBroker) -> FakeSession:
+    """The broker's session, which holds no lease at first."""
+    one.session.has_lease = False
+    return one.session
 
 
 def shrink_isr_below_minimum(one: OneBroker, name: str = OFFSETS_TOPIC) -> None:
@@ -367,7 +364,7 @@ def shrink_isr_below_minimum(one: OneBroker, name: str = OFFSETS_TOPIC) -> None:
 
 @pytest.mark.parametrize("fetch", STABLE_OFFSETS, ids=["version 7", "latest version"])
 async def test_only_a_coordinator_that_still_leads_returns_stable_offsets(
-    one: OneBroker, lease: Mock, fetch: Refusal
+    one: OneBroker, session: FakeSession, fetch: Refusal
 ) -> None:
     change_partitions(one, leader=ME)
     before = records_written(one)
@@ -379,34 +376,34 @@ async def test_only_a_coordinator_that_still_leads_returns_stable_offsets(
     asking = await until_waiting(one, fetch)
     change_partitions(one, leader=FOLLOWER)
     assert await asking == {ErrorCode.NOT_COORDINATOR}
-    lease.use.assert_not_called()
+    assert session.lease_requests == 0
 
 
-async def test_offsets_that_need_no_confirmation(one: OneBroker, lease: Mock) -> None:
+async def test_offsets_that_need_no_confirmation(one: OneBroker, session: FakeSession) -> None:
     stable = STABLE_OFFSETS[0]
     before = records_written(one)
     assert await errors(one, stable) == set(), "the partition has one replica"
     change_partitions(one, leader=ME)
     assert await errors(one, replace(stable, fields={"group_id": "g"})) == set()
-    lease.return_value = True
+    session.has_lease = True
     assert await errors(one, stable) == set()
     assert records_written(one) == before
-    lease.use.assert_not_called()
+    assert session.lease_requests == 0
 
 
 @pytest.mark.parametrize("fetch", STABLE_OFFSETS, ids=["version 7", "latest version"])
 async def test_a_coordinator_that_cannot_commit_asks_for_a_lease(
-    one: OneBroker, lease: Mock, fetch: Refusal, monkeypatch: pytest.MonkeyPatch
+    one: OneBroker, session: FakeSession, fetch: Refusal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shrink_isr_below_minimum(one)
     monkeypatch.setattr(manager, "LEASE_MS", 1)
     assert await errors(one, fetch) == {ErrorCode.COORDINATOR_NOT_AVAILABLE}
 
     monkeypatch.setattr(manager, "LEASE_MS", 3_600_000)
-    lease.use.reset_mock()
+    session.lease_requests = 0
     asking = asyncio.create_task(errors(one, fetch))
-    await wait_until(lambda: lease.use.called)
-    lease.return_value = True
+    await wait_until(lambda: session.lease_requests > 0)
+    session.has_lease = True
     one.replicas.on_lease()
     assert await asking == set()
 
@@ -424,9 +421,7 @@ async def test_a_request_for_many_groups_waits_for_only_one_failed_confirmation(
         changes = tuple(PartitionChange(partition=i, replicas=both, isr=both) for i in range(6))
         topic_id = one.metadata.image.topics.by_name[OFFSETS_TOPIC]
         one.metadata.write(PartitionChangeRecord(topic_id=topic_id, changes=changes))
-        one.replicas.has_lease = Mock(return_value=False)
-        use_lease = Mock(return_value=False)
-        one.replicas.use_lease = use_lease
+        one.session.has_lease = False
 
         groups = [{"group_id": f"group-{number}"} for number in range(30)]
         request = message(ApiKey.OFFSET_FETCH, {"groups": groups, "require_stable": True})
@@ -436,7 +431,7 @@ async def test_a_request_for_many_groups_waits_for_only_one_failed_confirmation(
 
     codes = [group.error_code for group in response.groups]
     assert codes == [ErrorCode.COORDINATOR_NOT_AVAILABLE] * len(groups)
-    use_lease.assert_called_once()
+    assert one.session.lease_requests == 1
 
 
 async def test_a_replaced_coordinator_does_not_return_a_share_groups_state(one: OneBroker) -> None:

@@ -45,7 +45,7 @@ def cut_off(tmp_path: Path) -> Replicas:
     """It is the leader according to its metadata, but no controller responds to it."""
     made = Replicas(tmp_path)
     made.publish(partition_image())
-    made.in_session = made.has_lease = False
+    made.session.in_session = made.session.has_lease = False
     return made
 
 
@@ -83,7 +83,7 @@ async def test_a_leader_without_controllers_serves_while_all_replicas_follow_it(
 async def test_followers_with_a_long_fetch_wait_are_not_taken_for_gone(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path, replica_fetch_wait_max_ms="5000")
     replicas.publish(partition_image())
-    replicas.in_session = False
+    replicas.session.in_session = False
     for node_id in (TWO, THREE):
         follow(replicas, node_id, 0)
     replicas.clock.now_ms += 5_000
@@ -128,14 +128,14 @@ async def test_a_consumer_ahead_of_the_log_keeps_its_position(cut_off: Replicas)
     ahead = await last_row(cut_off, 1)
     assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert ahead.current_leader is None
-    cut_off.in_session = cut_off.has_lease = True
+    cut_off.session.in_session = cut_off.session.has_lease = True
     assert fetched_row(fetch_from(cut_off, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
 @pytest.fixture
 async def woken(cut_off: Replicas) -> Replicas:
     """It has just woken from a freeze. Its lease has expired, but nothing else looks wrong."""
-    cut_off.in_session = True
+    cut_off.session.in_session = True
     for node_id in (TWO, THREE):
         follow(cut_off, node_id, 0)
     return cut_off
@@ -145,8 +145,8 @@ async def woken(cut_off: Replicas) -> Replicas:
 async def test_a_leader_without_a_lease_does_not_reset_a_consumer(
     woken: Replicas, is_fenced: bool
 ) -> None:
-    woken.is_fenced = is_fenced
-    woken.in_session = not is_fenced
+    woken.session.fenced = is_fenced
+    woken.session.in_session = not is_fenced
     ahead = fetched_row(await fetch_from(woken, 1, wait_ms=1))
     assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert ahead.current_leader is None
@@ -158,7 +158,7 @@ async def test_a_wrong_offset_is_reset_as_soon_as_the_lease_arrives(
 ) -> None:
     waiting = fetch_from(woken, 1, min_bytes=min_bytes)
     assert not waiting.done()
-    woken.has_lease = True
+    woken.session.has_lease = True
     woken.manager.on_lease()
     async with asyncio.timeout(DEADLINE_S):
         assert fetched_row(await waiting).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
@@ -178,7 +178,7 @@ async def test_records_of_other_partitions_do_not_end_the_wait_for_a_lease(woken
     both = FetchRequest(max_wait_ms=60_000, min_bytes=1, max_bytes=2_000, topics=[topic])
     waiting = fetch.handle(woken.services, context(ApiKey.FETCH, 17), both)
     assert isinstance(waiting, asyncio.Future)
-    woken.has_lease = True
+    woken.session.has_lease = True
     woken.manager.on_lease()
     async with asyncio.timeout(DEADLINE_S):
         ahead, valid = (await waiting).responses[0].partitions
@@ -187,7 +187,7 @@ async def test_records_of_other_partitions_do_not_end_the_wait_for_a_lease(woken
 
 
 async def test_a_wrong_offset_is_reset_without_a_quorum(woken: Replicas) -> None:
-    woken.in_session = False
+    woken.session.in_session = False
     assert fetched_row(fetch_from(woken, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
@@ -209,7 +209,7 @@ async def test_acks_1_without_a_lease_waits_although_too_few_are_in_sync(
     cut_off: Replicas, ended_by: str
 ) -> None:
     """The high watermark stands still then, and Kafka refuses only acks=all."""
-    cut_off.in_session = True
+    cut_off.session.in_session = True
     configs = {"min.insync.replicas": "3"}
     cut_off.publish(partition_image(isr=(ME, TWO), partition_epoch=2), configs=configs)
     waiting = send(cut_off, request(batch(b"a"), acks=1))

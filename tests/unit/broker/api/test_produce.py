@@ -404,7 +404,7 @@ def test_records_for_a_recreated_topic_do_not_go_to_the_deleted_one(replicas: Re
     topics = TopicsImage(Map({new.topic_id: new}), Map({TOPIC: new.topic_id}))
     delta = Delta(topics_changed={new.topic_id: new}, topics_removed={TOPIC_ID: old})
     acknowledged = 0
-    for _ in replicas.manager.publish_in_steps(delta, replace(replicas.image, topics=topics)):
+    for _ in replicas.manager.roles.publish_in_steps(delta, replace(replicas.image, topics=topics)):
         sent = request(batch(b"a"), acks=1)
         sent.topic_data[0].topic_id = new.topic_id
         response = send(replicas, sent, produce.TOPIC_IDS_VERSION)

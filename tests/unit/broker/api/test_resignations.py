@@ -30,9 +30,9 @@ async def has_resigned_after(replicas: Replicas, elapsed_ms: int) -> bool:
 
 @pytest.mark.parametrize("event", ["fetch", "election", "new partition", "no session"])
 async def test_the_silence_is_counted_again_after(replicas: Replicas, event: str) -> None:
-    replicas.in_session = event != "no session"
+    replicas.session.in_session = event != "no session"
     assert not await has_resigned_after(replicas, SILENCE_MS - 1)
-    replicas.in_session = True
+    replicas.session.in_session = True
     if event == "fetch":
         follow(replicas, TWO, 0)
     elif event == "new partition":

@@ -11,8 +11,9 @@ from broker.api.context import ConnectionState, RequestContext
 from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
 from broker.replica.isr import IsrChange, IsrResponse
-from broker.replica.manager import ReplicaManager, TopicsDelta
+from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
+from broker.replica.roles import TopicsDelta
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId
 from klamm.common.persistent_map import Map
 from klamm.config.broker import BrokerConfig
@@ -35,7 +36,7 @@ TWO = NodeId(2)
 THREE = NodeId(3)
 TOPIC = "orders"
 TOPIC_ID = TopicId(UUID(int=0xABC))
-EPOCHS = {ME: 11, TWO: 12, THREE: 13}
+EPOCHS = {ME: Offset(11), TWO: Offset(12), THREE: Offset(13)}
 
 
 class Proposals:
@@ -85,6 +86,27 @@ class Losses:
 
 
 @dataclass
+class FakeSession:
+    """A session that is whatever the test sets. By default, the broker is active and has a
+    lease."""
+
+    broker_epoch: Offset
+    in_session: bool = True
+    fenced: bool = False
+    has_lease: bool = True
+    lease_requests: int = 0
+    times_ready: int = 0
+    """How often the broker would have asked to be unfenced."""
+
+    def use_lease(self) -> bool:
+        self.lease_requests += 1
+        return self.has_lease
+
+    def mark_ready(self) -> None:
+        self.times_ready += 1
+
+
+@dataclass
 class Delta:
     topics_changed: dict[TopicId, TopicImage] = field(default_factory=dict)
     topics_removed: dict[TopicId, TopicImage] = field(default_factory=dict)
@@ -113,7 +135,7 @@ def partition_image(
 
 def publish(manager: ReplicaManager, delta: TopicsDelta, image: MetadataImage) -> None:
     """Apply an image to the replicas, with all its steps."""
-    for _ in manager.publish_in_steps(delta, image):
+    for _ in manager.roles.publish_in_steps(delta, image):
         pass
 
 
@@ -126,11 +148,7 @@ class Replicas:
         self.proposals = Proposals()
         self.losses = Losses()
         self.config = BrokerConfig.for_tests(**keys)
-        self.broker_epoch = EPOCHS[ME]
-        self.in_session = self.has_lease = True
-        self.is_fenced = False
-        self.times_ready = 0
-        """How often the broker would have asked to be unfenced."""
+        self.session = FakeSession(EPOCHS[ME])
         self.manager = ReplicaManager(
             config=self.config,
             files=files or SystemFiles(),
@@ -138,18 +156,10 @@ class Replicas:
             clock=self.clock,
             alter_partition=self.proposals,
             losses=self.losses,
-            broker_epoch=lambda: self.broker_epoch,
+            session=self.session,
             boot_id=boot_id,
-            on_losses_reported=self._on_losses_reported,
-            in_session=lambda: self.in_session,
-            is_fenced=lambda: self.is_fenced,
-            has_lease=lambda: self.has_lease,
-            use_lease=lambda: self.has_lease,
         )
         self.image = MetadataImage(brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}))
-
-    def _on_losses_reported(self) -> None:
-        self.times_ready += 1
 
     def partition(self, index: int = 0, topic: str = TOPIC) -> Partition:
         """A partition of which the broker must have a replica."""

@@ -47,7 +47,6 @@ class RegisteredBroker:
         )
         self.session = BrokerSession(
             self.client,
-            registration(),
             times,
             self.clock,
             on_lease=self.on_lease,
@@ -66,7 +65,7 @@ class RegisteredBroker:
 
     async def serve(self) -> None:
         """Register, catch up and become ready, as a started broker."""
-        await self.session.register()
+        await self.session.register(registration())
         self.task = asyncio.create_task(self.session.run())
         self.session.on_applied(Offset(self.session.broker_epoch + 1))
         self.session.mark_ready()
@@ -106,7 +105,7 @@ async def started(times: SessionConfig = TIMES) -> AsyncIterator[RegisteredBroke
 
 async def test_a_broker_is_unfenced_when_it_has_applied_its_registration() -> None:
     async with started() as world:
-        await world.session.register()
+        await world.session.register(registration())
         world.task = asyncio.create_task(world.session.run())
         heartbeats = world.controllers[1].heartbeats
         while len(heartbeats) < 2:
@@ -129,7 +128,7 @@ async def test_heartbeats_show_the_progress_of_a_large_metadata_change() -> None
 
 async def test_the_registration_has_the_supported_features() -> None:
     async with started() as world:
-        await world.session.register()
+        await world.session.register(registration())
         (request,) = world.controllers[1].registrations
         assert features_from_proto(request.features) == supported()
 
@@ -189,8 +188,7 @@ async def test_a_broker_with_an_unknown_epoch_registers_again() -> None:
     async with started() as world:
         await world.serve()
         before = world.session.broker_epoch
-        world.session.on_unregistered(ME, Offset(before - 1))
-        world.session.on_unregistered(NodeId(8), before)
+        world.session.on_unregistered(Offset(before - 1))
         world.quorum.broker_epochs.clear()
         await wait_until(lambda: world.session.fenced)
         world.session.on_missing_from_image()
@@ -215,7 +213,7 @@ async def test_an_unregistered_broker_stays_out(
         world.quorum.broker_epochs.clear()
         if not is_record_first:
             await wait_until(lambda: world.session.fenced)
-        world.session.on_unregistered(ME, world.session.broker_epoch)
+        world.session.on_unregistered(world.session.broker_epoch)
         world.session.on_missing_from_image()
         await wait_until(lambda: "will stay out of the cluster" in caplog.text)
         assert world.registrations() == 1
@@ -232,7 +230,7 @@ async def test_a_broker_stays_out_if_it_learns_of_its_removal_between_two_attemp
 
         async def fail_once(*_: object) -> None:
             monkeypatch.undo()
-            world.session.on_unregistered(ME, epoch)
+            world.session.on_unregistered(epoch)
             raise ApiError(ErrorCode.NOT_CONTROLLER, "there is an election")
 
         monkeypatch.setattr(world.session, "_register", fail_once)
@@ -313,7 +311,7 @@ async def test_a_permanent_refusal_ends_the_start_at_once(code: ErrorCode, said:
     async with started() as world:
         world.controllers[1].failures = [ApiError(code, said)]
         with pytest.raises(StartError, match=said):
-            await world.session.register()
+            await world.session.register(registration())
         assert world.registrations() == 1
 
 
@@ -322,7 +320,7 @@ async def test_a_second_process_with_the_same_id_ends_after_some_time() -> None:
         refusal: KlammError = ApiError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "it is alive")
         world.controllers[1].failures = [refusal] * 1_000
         with pytest.raises(StartError, match="another process is running as broker 7"):
-            await world.with_time_passing(world.session.register(), 100)
+            await world.with_time_passing(world.session.register(registration()), 100)
         assert world.clock.now_ms - FakeClock().now_ms >= liveness.REPLACED_MS
 
 
@@ -330,7 +328,7 @@ async def test_a_broker_waits_for_the_end_of_its_former_session() -> None:
     async with started() as world:
         refusal: KlammError = ApiError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "it is alive")
         world.controllers[1].failures = [refusal]
-        await world.session.register()
+        await world.session.register(registration())
         assert world.registrations() == 2
 
 
@@ -338,10 +336,10 @@ async def test_the_wait_for_a_controller_does_not_count_against_a_duplicate() ->
     async with started(replace(TIMES, session_timeout_ms=400)) as world:
         refusal: KlammError = ApiError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "it is alive")
         world.controllers[1].failures = [refusal]
-        registration = asyncio.create_task(world.session.register())
+        registering = asyncio.create_task(world.session.register(registration()))
         await asyncio.sleep(0)
         world.clock.now_ms += 2 * liveness.REPLACED_MS
-        await registration
+        await registering
         assert world.registrations() == 2
 
 
@@ -349,4 +347,4 @@ async def test_the_start_fails_without_controllers_after_some_time() -> None:
     async with started(replace(TIMES, registration_timeout_ms=50)) as world:
         world.quorum.leader = NodeId(-1)
         with pytest.raises(StartError, match="could not register within"):
-            await world.with_time_passing(world.session.register(), 50)
+            await world.with_time_passing(world.session.register(registration()), 50)

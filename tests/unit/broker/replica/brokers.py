@@ -139,7 +139,7 @@ async def two_brokers(tmp_path: Path, **keys: str) -> AsyncIterator[tuple[Replic
         directory = tmp_path / str(id_)
         directory.mkdir()
         replicas = made[f"broker-{id_}"] = Replicas(directory, node_id=str(id_), **keys)
-        replicas.broker_epoch = EPOCHS[id_]
+        replicas.session.broker_epoch = EPOCHS[id_]
         replicas.manager._fetchers._connect = connect
     running = [asyncio.create_task(one_replicas.manager.run()) for one_replicas in made.values()]
     try:

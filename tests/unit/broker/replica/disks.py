@@ -37,7 +37,7 @@ async def start(files: SimFiles, boot_id: str = "monday") -> Replicas:
 async def save_checkpoints(replicas: Replicas) -> None:
     """Run until the broker may be unfenced."""
     running = asyncio.create_task(replicas.manager.run())
-    await wait_until(lambda: replicas.times_ready > 0)
+    await wait_until(lambda: replicas.session.times_ready > 0)
     await node.cancel_and_wait([running])
 
 

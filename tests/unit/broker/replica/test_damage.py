@@ -69,7 +69,7 @@ class TestLosses:
             assert again.losses.reported == [report]
         again.losses.are_all_received = True
         again.manager.checkpoints.on_losses_received()
-        again.manager.create_next()
+        again.manager.roles.create_next()
         assert again.partition().log.end_offset == 0
 
     async def test_a_log_without_the_checkpoints_has_lost_nothing(self, replicas: Replicas) -> None:
@@ -273,7 +273,7 @@ class TestDamage:
         again = await self.damaged(replicas, ME)
         other = Replicas(tmp_path / "other", node_id=str(TWO))
         other.directory.mkdir()
-        other.broker_epoch = EPOCHS[TWO]
+        other.session.broker_epoch = EPOCHS[TWO]
         await other.manager.load()
         image = partition_image(isr=(ME,), replicas=(ME, TWO), leader_epoch=1)
         other.publish(image)

@@ -146,8 +146,8 @@ def test_new_partitions_wait_for_room(tmp_path: Path) -> None:
     replicas.publish(partition_image(replicas=(ME,)))
     assert replicas.manager.partition(TOPIC, 0) is None
     leave_free(replicas, files, 50_000)
-    replicas.manager.retry_creations()
-    replicas.manager.create_next()
+    replicas.manager.roles.retry_creations()
+    replicas.manager.roles.create_next()
     replicas.partition().append_as_leader(batch(b"first"), requires_min_isr=False)
 
 

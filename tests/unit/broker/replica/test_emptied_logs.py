@@ -45,7 +45,7 @@ class Broker:
 
     async def start(self, image: PartitionImage) -> "Broker":
         self.replicas = Replicas(DATA, f"boot {self._boots}", self.files, node_id=str(self.id))
-        self.replicas.broker_epoch = EPOCHS[self.id]
+        self.replicas.session.broker_epoch = EPOCHS[self.id]
         await self.replicas.manager.load()
         self.replicas.publish(image, configs=CONFIGS)
         await save_checkpoints(self.replicas)  # Otherwise the next start sets the log aside.

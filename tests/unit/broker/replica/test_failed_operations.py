@@ -177,9 +177,9 @@ async def recreate(broker: Broker) -> None:
     broker.replicas.publish(LEADS, topic_id=OTHER_ID)
     manager = broker.replicas.manager
     for name in manager._partitions.unused([State.NO_SPACE_TO_OPEN]):
-        await manager._reopen(name)
-    while manager._pending_partitions:
-        manager.create_next()
+        await manager.roles._reopen(name)
+    while manager.roles._pending_partitions:
+        manager.roles.create_next()
 
 
 class Work(NamedTuple):

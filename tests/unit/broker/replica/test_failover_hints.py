@@ -46,7 +46,7 @@ async def following_two(tmp_path: Path) -> tuple[Replicas, BreakingLink, asyncio
         return link
 
     replicas = Replicas(tmp_path, node_id=str(ME))
-    replicas.broker_epoch = EPOCHS[ME]
+    replicas.session.broker_epoch = EPOCHS[ME]
     replicas.manager._fetchers._connect = connect
     running = asyncio.create_task(replicas.manager.run())
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
@@ -80,18 +80,18 @@ async def test_a_suspicion_ends_after_some_time(tmp_path: Path) -> None:
 def test_a_fenced_broker_is_remembered_for_a_moment(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path, node_id=str(ME))
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
-    assert replicas.manager.recently_fenced() == ()
+    assert replicas.manager.roles.recently_fenced() == ()
     fence(replicas)
-    assert replicas.manager.recently_fenced() == (TWO,)
+    assert replicas.manager.roles.recently_fenced() == (TWO,)
     replicas.clock.now_ms += RECENTLY_FENCED_MS + 1
-    assert replicas.manager.recently_fenced() == ()
+    assert replicas.manager.roles.recently_fenced() == ()
 
 
 def test_a_broker_that_has_stopped_cleanly_is_forgotten_at_once(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path, node_id=str(ME))
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
     fence(replicas, has_stopped=True)
-    assert replicas.manager.recently_fenced() == ()
+    assert replicas.manager.roles.recently_fenced() == ()
 
 
 def test_a_broker_that_has_returned_does_not_count_as_just_fenced(tmp_path: Path) -> None:
@@ -99,4 +99,4 @@ def test_a_broker_that_has_returned_does_not_count_as_just_fenced(tmp_path: Path
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
     fence(replicas)
     fence(replicas, fenced=False)
-    assert replicas.manager.recently_fenced() == ()
+    assert replicas.manager.roles.recently_fenced() == ()

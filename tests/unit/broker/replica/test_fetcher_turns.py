@@ -141,7 +141,7 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
     for me in ("1", "2"):
         (tmp_path / me).mkdir()
         replicas = Replicas(tmp_path / me, node_id=me)
-        replicas.broker_epoch = EPOCHS[NodeId(int(me))]
+        replicas.session.broker_epoch = EPOCHS[NodeId(int(me))]
         replicas.publish(*(partition_image(index, replicas=(ME, TWO)) for index in range(50)))
         worlds.append(replicas)
     leader, follower = worlds

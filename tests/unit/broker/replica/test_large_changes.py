@@ -73,7 +73,7 @@ def steps_to(replicas: Replicas, partitions: list[PartitionImage]) -> Iterator[N
     topic = replace(former, partitions=tuple(partitions))
     by_id = topics.by_id.set(topic.topic_id, topic)
     replicas.image = replace(replicas.image, topics=TopicsImage(by_id, topics.by_name))
-    return replicas.manager.publish_in_steps(Delta({topic.topic_id: topic}), replicas.image)
+    return replicas.manager.roles.publish_in_steps(Delta({topic.topic_id: topic}), replicas.image)
 
 
 def leading(replicas: Replicas) -> int:
@@ -124,7 +124,7 @@ def test_a_change_is_one_line_at_info(
     with caplog.at_level(logging.INFO):
         replicas.publish(*(partition_image(index) for index in range(count)))
         while len(replicas.manager) < count:
-            replicas.manager.create_next()
+            replicas.manager.roles.create_next()
         replicas.publish(
             *(partition_image(index, leader=TWO, leader_epoch=9) for index in range(count))
         )

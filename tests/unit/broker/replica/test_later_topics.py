@@ -96,9 +96,9 @@ async def replace_during(
     replicas.publish(ALONE, topic_id=OTHER_ID, configs={})
     files.may_go_on.set()
     await asyncio.gather(working, return_exceptions=True)
-    replicas.manager.retry_creations()
+    replicas.manager.roles.retry_creations()
     if replicas.manager.partition(TOPIC, 0) is None:
-        replicas.manager.create_next()
+        replicas.manager.roles.create_next()
     names = {path.name for path in (directory / "orders-0").iterdir()}
     assert names == {f"{0:020d}.log", "partition.metadata", f"{OTHER_ID.hex}.younger"}
     return True

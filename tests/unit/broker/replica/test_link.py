@@ -126,7 +126,7 @@ async def test_replication_continues_after_the_leader_was_down(tmp_path: Path) -
         directory.mkdir()
     one = Replicas(directories[0])
     two = Replicas(directories[1], node_id="2")
-    two.broker_epoch = EPOCHS[TWO]
+    two.session.broker_epoch = EPOCHS[TWO]
     for replicas in (one, two):
         replicas.publish(partition_image(leader=ME, replicas=(ME, TWO)))
     leader = one.manager.partition(TOPIC, 0)
@@ -175,7 +175,7 @@ async def test_a_follower_does_not_acknowledge_what_it_cannot_flush(tmp_path: Pa
     one = Replicas(tmp_path)
     files.make_directory(tmp_path)
     two = Replicas(tmp_path, files=files, node_id="2")
-    two.broker_epoch = EPOCHS[TWO]
+    two.session.broker_epoch = EPOCHS[TWO]
     for replicas in (one, two):
         image = partition_image(leader=ME, replicas=(ME, TWO))
         replicas.publish(image, configs={"flush.messages": "1"})
@@ -218,7 +218,7 @@ async def test_an_unreachable_leader_is_logged_once_and_so_is_its_return(
     (tmp_path / "2").mkdir()
     one = Replicas(tmp_path / "1")
     two = Replicas(tmp_path / "2", node_id="2")
-    two.broker_epoch = EPOCHS[TWO]
+    two.session.broker_epoch = EPOCHS[TWO]
     for replicas in (one, two):
         replicas.publish(partition_image(leader=ME, replicas=(ME, TWO)))
     one.partition().append_as_leader(batch(b"record"), requires_min_isr=True)

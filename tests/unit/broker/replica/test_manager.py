@@ -56,10 +56,10 @@ class TestRoles:
 
     def test_metadata_from_before_the_registration_is_ignored(self, replicas: Replicas) -> None:
         """It may show partitions that the former process led."""
-        replicas.broker_epoch = 99
+        replicas.session.broker_epoch = Offset(99)
         replicas.publish(partition_image())
         assert len(replicas.manager) == 0
-        replicas.broker_epoch = EPOCHS[ME]
+        replicas.session.broker_epoch = EPOCHS[ME]
         replicas.publish(partition_image())
         assert replicas.partition().leader is not None
 
@@ -228,7 +228,7 @@ class TestReplication:
     ) -> None:
         async with two_brokers(tmp_path) as (one, two):
             two.publish(partition_image(leader=ME, replicas=(ME, TWO)))
-            await wait_until(lambda: two.times_ready > 0)
+            await wait_until(lambda: two.session.times_ready > 0)
             for _ in range(50):
                 await asyncio.sleep(0)
             one.publish(partition_image(leader=ME, replicas=(ME, TWO)))
@@ -319,7 +319,7 @@ class TestReplication:
         async with two_brokers(tmp_path, **rarely) as (one, two):
             one.publish(partition_image(replicas=(ME, TWO), isr=(ME,)))
             append(one, b"given up")
-            await wait_until(lambda: one.times_ready > 0)
+            await wait_until(lambda: one.session.times_ready > 0)
             await one.manager.checkpoints.save(one.manager)
             one.partition().log.flush()
             elected = partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,))
@@ -337,7 +337,7 @@ class TestReplication:
             lead((one, two), ME, 1)
             two.losses.are_all_received = False
             append(one, b"a")
-            await wait_until(lambda: one.times_ready > 0)
+            await wait_until(lambda: one.session.times_ready > 0)
             for _ in range(50):
                 await asyncio.sleep(0)
             assert two.partition().log.end_offset == 0

@@ -222,7 +222,7 @@ def test_partitions_created_later_have_their_latest_state(tmp_path: Path) -> Non
     count = IMMEDIATE_CREATIONS_MAX + 6
     images = [*map(partition_image, range(count))]
     replicas.publish(*images)
-    assert list(manager._pending_partitions._names) == [
+    assert list(manager.roles._pending_partitions._names) == [
         TopicPartition("orders", number) for number in range(IMMEDIATE_CREATIONS_MAX, count)
     ]
     images[-1] = partition_image(count - 1, leader=TWO, leader_epoch=2)
@@ -230,8 +230,8 @@ def test_partitions_created_later_have_their_latest_state(tmp_path: Path) -> Non
     images[-3] = partition_image(count - 3, leader_epoch=3)
     # Only a few new partitions are created at once, but calls for the others find them.
     replicas.publish(*images)
-    while manager._pending_partitions:
-        manager.create_next()
+    while manager.roles._pending_partitions:
+        manager.roles.create_next()
     made = [manager.partition("orders", number) for number in range(count - 3, count)]
     assert made[0] is not None
     assert made[0].leader_epoch == 3
@@ -247,8 +247,8 @@ def test_partitions_deleted_meanwhile_are_not_created(tmp_path: Path) -> None:
     replicas.publish()
     replicas.publish(*map(partition_image, range(IMMEDIATE_CREATIONS_MAX + 3)))
     replicas.remove()
-    while replicas.manager._pending_partitions:
-        replicas.manager.create_next()
+    while replicas.manager.roles._pending_partitions:
+        replicas.manager.roles.create_next()
     assert not len(replicas.manager)
     assert all(path.name.endswith("-delete") for path in tmp_path.iterdir() if path.is_dir())
 

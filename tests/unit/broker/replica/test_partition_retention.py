@@ -304,11 +304,11 @@ def test_a_leader_that_may_have_been_replaced_expires_nothing_by_time(replicas: 
     """A machine that wakes up from a long pause may have any time."""
     held = filled(replicas, 0, 0, 0)
     replicas.publish(partition_image(isr=(ME, TWO), partition_epoch=9))
-    held._context.in_session = lambda: False
+    replicas.session.in_session = False
     replicas.clock.now_ms += YEAR_MS
     expire(held)
     assert held.log_start_offset == 0
-    held._context.in_session = lambda: True
+    replicas.session.in_session = True
     expire(held)
     assert held.log_start_offset == 3
 

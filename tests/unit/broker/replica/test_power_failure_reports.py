@@ -50,7 +50,9 @@ async def with_half_lost(*, was_flushed: bool = False) -> SimFiles:
     for value in (b"1", b"2"):
         replicas.partition().append_as_leader(batch(value), requires_min_isr=False)
     running = asyncio.create_task(replicas.manager.run())
-    await wait_until(lambda: replicas.times_ready > 0 and files.exists(DATA / ACTIVE_BROKERS))
+    await wait_until(
+        lambda: replicas.session.times_ready > 0 and files.exists(DATA / ACTIVE_BROKERS)
+    )
     await node.cancel_and_wait([running])
     replicas.partition().log.flush()
     if was_flushed:
@@ -66,7 +68,7 @@ async def test_a_short_log_is_reported_with_its_end_and_the_brokers_that_ran() -
     replicas = await start(await with_half_lost())
     replicas.publish(ELIGIBLE)
     assert replicas.losses.power_failures == {0: (ME, TWO)}
-    assert replicas.losses.ends[0] == (ME, replicas.broker_epoch, 1, 1, 2, False)
+    assert replicas.losses.ends[0] == (ME, replicas.session.broker_epoch, 1, 1, 2, False)
 
 
 async def test_an_end_is_reported_when_the_broker_becomes_active(tmp_path: Path) -> None:

@@ -103,7 +103,7 @@ async def test_the_leader_names_the_replica_in_the_rack(
         for rack in (0, ME, FOUR):
             answered = row(ask(one, rack=rack))
             assert (answered.preferred_read_replica, bool(answered.records)) == (NO_NODE, True)
-        one.in_session = False  # Followers send consumers back.
+        one.session.in_session = False  # Followers send consumers back.
         assert row(ask(one, rack=TWO)).records
 
 
@@ -144,7 +144,7 @@ def test_a_follower_that_may_be_out_of_sync_sends_consumers_back(
     if in_session:
         replicas.publish(image(leader=TWO, partition_epoch=2, isr=(TWO, THREE)))
     else:
-        replicas.in_session = False
+        replicas.session.in_session = False
     request = FetchRequest(max_wait_ms=0, session_id=session_id, session_epoch=1)
     answered = row(fetch.handle(replicas.services, context(ApiKey.FETCH, 17), request))
     assert answered.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER

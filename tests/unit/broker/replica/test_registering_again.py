@@ -7,7 +7,7 @@ import pytest
 
 from broker.replica.disk.last_use import BROKER_EPOCH, parse_epoch
 from klamm import node
-from klamm.common.ids import NO_NODE, Epoch
+from klamm.common.ids import NO_NODE, Epoch, Offset
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, partition_image
 from tests.unit.broker.replica.brokers import (
@@ -21,7 +21,7 @@ from tests.unit.broker.replica.brokers import (
     restarted,
 )
 
-NEXT_EPOCH = 99
+NEXT_EPOCH = Offset(99)
 WENT_ON = partition_image(leader=TWO, leader_epoch=5, isr=(TWO,))._replace(unclean_epoch=Epoch(3))
 """The partition went on without the records here."""
 
@@ -34,8 +34,8 @@ async def interrupted(replicas: Replicas, request: pytest.FixtureRequest) -> Rep
     if request.param == "starts":
         replicas = await restarted(replicas)
     if request.param != "is restored":
-        replicas.broker_epoch = NEXT_EPOCH
-    register(replicas, replicas.broker_epoch)
+        replicas.session.broker_epoch = NEXT_EPOCH
+    register(replicas, replicas.session.broker_epoch)
     return replicas
 
 
@@ -58,7 +58,7 @@ async def test_records_become_a_stray_if_the_broker_restarts_while_it_waits_for_
 ) -> None:
     interrupted.publish(WENT_ON._replace(leader=NO_NODE, isr=(), leader_epoch=Epoch(4)))
     again = await restarted(interrupted)
-    register(again, again.broker_epoch)
+    register(again, again.session.broker_epoch)
     again.publish(WENT_ON)
     assert kept(again) == [STRAY]
 
@@ -107,7 +107,7 @@ def test_configs_that_have_changed_meanwhile_apply(replicas: Replicas) -> None:
     fill(replicas)
     register(replicas, NEXT_EPOCH)
     replicas.publish(partition_image(), configs={"retention.ms": "7"})
-    replicas.broker_epoch = NEXT_EPOCH
+    replicas.session.broker_epoch = NEXT_EPOCH
     replicas.publish(partition_image(leader_epoch=5))
     assert replicas.partition().config.retention_ms == 7
 
@@ -117,15 +117,15 @@ async def test_it_is_ready_again_only_after_its_new_epoch_and_its_losses(
 ) -> None:
     fill(replicas)
     running = asyncio.create_task(replicas.manager.run())
-    await wait_until(lambda: replicas.times_ready == 1)
-    replicas.broker_epoch = NEXT_EPOCH
+    await wait_until(lambda: replicas.session.times_ready == 1)
+    replicas.session.broker_epoch = NEXT_EPOCH
     register(replicas, NEXT_EPOCH)
     replicas.losses.are_all_received = False
     replicas.publish(partition_image(leader_epoch=5))
     path = replicas.directory / BROKER_EPOCH
     await wait_until(lambda: parse_epoch(path.read_bytes()) == NEXT_EPOCH)
-    assert replicas.times_ready == 1
+    assert replicas.session.times_ready == 1
     replicas.losses.are_all_received = True
     replicas.manager.checkpoints.on_losses_received()
-    await wait_until(lambda: replicas.times_ready == 2)
+    await wait_until(lambda: replicas.session.times_ready == 2)
     await node.cancel_and_wait([running])

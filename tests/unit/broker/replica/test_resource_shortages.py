@@ -39,9 +39,9 @@ SHORT = pytest.mark.parametrize("code", REASONS)
 
 def create_waiting(replicas: Replicas) -> None:
     """Try again to create the partitions for which there was no room."""
-    replicas.manager.retry_creations()
-    while replicas.manager._pending_partitions:
-        replicas.manager.create_next()
+    replicas.manager.roles.retry_creations()
+    while replicas.manager.roles._pending_partitions:
+        replicas.manager.roles.create_next()
 
 
 @pytest.fixture
@@ -303,7 +303,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     again.publish(*(image._replace(leader_epoch=Epoch(2)) for image in images))
     name = TopicPartition(TOPIC, 0)
     assert again.manager.missing_partition_error(name).code is ErrorCode.KAFKA_STORAGE_ERROR
-    await again.manager._reopen(name)
+    await again.manager.roles._reopen(name)
     assert again.manager.partition(TOPIC, 0) is None
     assert again.manager.shortage_message(DISK_FULL)
     await again.manager.checkpoints._write(offsets_of(again.manager))

@@ -24,12 +24,12 @@ async def test_a_log_with_a_later_epoch_waits_for_a_restore(
     """As a leader, it appended records with a lower epoch, which a start takes for damage."""
     replicas = await with_a_record(replicas)
     if is_noticed:
-        register(replicas, replicas.broker_epoch)
+        register(replicas, replicas.session.broker_epoch)
     replicas.publish(partition_image(leader=leader, leader_epoch=2))
     assert replicas.manager.partition(TOPIC, 0) is None
     assert directories(replicas) == ["orders-0"]
     assert "partition offline" in caplog.messages
-    register(replicas, replicas.broker_epoch, history_id=6)
+    register(replicas, replicas.session.broker_epoch, history_id=6)
     replicas.publish(partition_image(leader_epoch=EPOCH_JUMP))
     append(replicas, b"more")
     assert replicas.partition().log.epochs.entries == ((LAST_EPOCH, 0), (EPOCH_JUMP, 1))
@@ -38,7 +38,7 @@ async def test_a_log_with_a_later_epoch_waits_for_a_restore(
 async def test_a_leader_does_not_continue_an_epoch_of_another_history(replicas: Replicas) -> None:
     """A follower may have other records with that epoch at the same offsets."""
     replicas = await with_a_record(replicas)
-    register(replicas, replicas.broker_epoch)
+    register(replicas, replicas.session.broker_epoch)
     replicas.publish(partition_image(leader_epoch=LAST_EPOCH))
     assert replicas.manager.partition(TOPIC, 0) is None
     replicas.publish(partition_image(leader_epoch=LAST_EPOCH + 1))

@@ -56,7 +56,7 @@ async def test_the_log_is_read_on_the_event_loop() -> None:
     partition.prefetcher.read = AsyncMock(side_effect=lambda cached_read: cached_read())
     replicas = Mock()
     replicas.image.topics.named.return_value.partitions = [Mock()]
-    replicas.topic_config.return_value.max_message_bytes = 10_000
+    replicas.roles.topic_config.return_value.max_message_bytes = 10_000
     response = Mock(responses=[Mock(partition_responses=[Mock(error_code=0)])])
     peers = Mock(send=AsyncMock(return_value=response))
 
@@ -85,7 +85,7 @@ async def test_few_partitions_have_dead_letters_in_memory_at_a_time() -> None:
             await may_respond.wait()
 
     replicas = Mock()
-    replicas.topic_config.return_value.max_message_bytes = 10_000
+    replicas.roles.topic_config.return_value.max_message_bytes = 10_000
     letters = Letters(Mock(), replicas, Mock(), Mock(), lambda _: Mock(copies_dead_letters=False))
     writes = asyncio.gather(*(letters.write("g", Mock(), [OffsetRun(0, 0)]) for _ in range(20)))
     await wait_until(lambda: sent)

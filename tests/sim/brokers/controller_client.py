@@ -1,15 +1,18 @@
-"""The real `BrokerSession` of a broker's process, with a client that reaches the simulated
-controllers."""
+"""Stands in for a broker's `ControllerClient`, and reaches the simulated controllers."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from broker.control.session import BrokerSession
+from controller.plan.producer_ids import BLOCK_IDS
 from controller.server import requests
+from controller.server.controller_service import isr_result
 from klamm.common.errors import KlammError, UnreachableError
-from klamm.common.ids import NodeId
+from klamm.common.ids import NodeId, Offset
 from klamm.metadata.strays import is_foreign
 from klamm.rpc.status import ConnectionLostError
 from klamm.v1 import controller_pb2 as pb
@@ -20,6 +23,8 @@ from tests.sim.brokers.quorum import Pings, SimController
 if TYPE_CHECKING:
     from tests.sim.brokers.broker import SimBroker
     from tests.sim.brokers.world import BrokersWorld
+
+T = TypeVar("T")
 
 RECONNECT_S = 0.03, 0.08
 RETRY_S = 0.1, 2.4
@@ -37,6 +42,10 @@ class _Node:
     @property
     def address(self) -> str:
         return str(self.id)
+
+    @property
+    def channel(self) -> None:
+        """`SimClient.pinged` needs only the address."""
 
 
 class _Stream:
@@ -71,14 +80,14 @@ class _Stream:
 
 
 class SimClient:
-    """The part of `ControllerClient`, and of its `controllers`, that a session and a
-    `DirectoryGuard` use."""
+    """The part of `ControllerClient` that a broker uses unless a client asks it for changes."""
 
     addresses = tuple(map(str, CONTROLLERS))
 
     def __init__(self, world: "BrokersWorld", broker: "SimBroker") -> None:
         self.controllers = self
         self.connections = self
+        self.transport = self
         self.loses_requests = False
         self.loses_responses = False
         """Those of registrations."""
@@ -119,6 +128,52 @@ class SimClient:
         is_refused = is_foreign(image, asked.broker_id, asked.log_dirs, stored)
         return pb.RegisterBrokerResponse(strays=request.stored if is_refused else ())
 
+    async def alter_partition(
+        self, request: pb.AlterPartitionRequest, timeout_ms: int
+    ) -> pb.AlterPartitionResponse:
+        sender = NodeId(request.broker_id), Offset(request.broker_epoch)
+        changes = requests.isr_changes(request)
+        alter = partial(self._world.controllers.alter_partition, *sender, changes)
+        results = await self._call(alter, timeout_ms)
+        return pb.AlterPartitionResponse(results=map(isr_result, results))
+
+    async def report_lost_replicas(
+        self, request: pb.ReportLostReplicasRequest, timeout_ms: int
+    ) -> pb.ReportLostReplicasResponse:
+        sender = NodeId(request.broker_id), Offset(request.broker_epoch)
+        reports = requests.lost_replicas(request), requests.log_ends(request)
+        await self._call(partial(self._world.controllers.report, *sender, *reports), timeout_ms)
+        return pb.ReportLostReplicasResponse()
+
+    async def allocate_producer_ids(
+        self, _request: pb.AllocateProducerIdsRequest, timeout_ms: int
+    ) -> pb.AllocateProducerIdsResponse:
+        """The block is not written to the log, so brokers take all producers for new ones; see
+        `ReplicaContext.is_new_producer`."""
+        first_id = await self._call(partial(self._world.allocate_ids, BLOCK_IDS), timeout_ms)
+        return pb.AllocateProducerIdsResponse(first_producer_id=first_id, count=BLOCK_IDS)
+
+    async def _call(self, decide: Callable[[], T], timeout_ms: int) -> T:
+        """Wait for an active controller, and let it make a decision.
+
+        Raises:
+            ApiError, UnreachableError: Nothing was decided.
+            ConnectionLostError: The decision was made, but the response was lost.
+        """
+        world = self._world
+        end_s = world.loop.time() + timeout_ms / 1_000
+        while world.loop.time() < end_s:
+            await asyncio.sleep(world.network.delay_s())
+            if world.reaches_active(self._broker):
+                with suppress(LeaseHeldError):
+                    result = decide()
+                    await asyncio.sleep(world.network.delay_s())
+                    if not world.reaches_active(self._broker):
+                        raise ConnectionLostError("the response was lost")
+                    return result
+            await asyncio.sleep(SEARCH_S)
+        raise UnreachableError("no controller is active")
+
     async def open_session(self, _timeout_ms: int) -> _Stream:
         if self._has_failed:
             await asyncio.sleep(SEARCH_S)
@@ -138,37 +193,21 @@ class SimClient:
         quorum = self._world.quorum
         return self._leader is not quorum.active and quorum.is_heard_by(self._broker)
 
-
-class SimSession(BrokerSession):
-    """Only its connections with pings are imitated."""
-
-    def __init__(self, world: "BrokersWorld", broker: "SimBroker", *args: Any, **more: Any) -> None:
-        super().__init__(*args, **more)
-        self._world = world
-        self._broker = broker
-
-    def check(self) -> None:
-        """No other broker leads a partition for which this one may acknowledge alone."""
-        if not self._lease.is_held(self._clock.monotonic_ms()):
-            return
-        me = self._broker.id
-        topics = self._world.controllers.image.topics.by_id
-        for topic_id, known in self._broker.image.topics.by_id.items():
-            now = topics.get(topic_id, known)
-            for before, row in zip(known.partitions, now.partitions, strict=False):
-                if before.leader == me != row.leader:
-                    why = f"{row.leader} leads {now.name}-{row.partition}, while {me} has a lease"
-                    self._world.found(AssertionError(why))
-
-    async def _keep_pinged(self, controller: Any) -> None:
+    @asynccontextmanager
+    async def pinged(self, address: str, _main_channel: None) -> AsyncIterator[Any]:
+        """As `Transport.pinged`. The channel serves only `LivenessService.Hold`."""
         world = self._world
-        other = world.quorum.all[CONTROLLERS.index(controller.id)]
-        while True:
-            await asyncio.sleep(world.rng.uniform(*RECONNECT_S))
-            if world.connects(self._broker, other):
-                await self._hold(self._pings_of(other), controller.address)
-            else:
-                await asyncio.sleep(world.rng.uniform(*RETRY_S))
+        controller = world.quorum.all[self.addresses.index(address)]
+        await asyncio.sleep(world.rng.uniform(*RECONNECT_S))
+        if not world.connects(self._broker, controller):
+            await asyncio.sleep(world.rng.uniform(*RETRY_S))
+            yield None
+            return
+
+        def method(*_: object, **__: object) -> Callable[[object], AsyncIterator[pb.HoldResponse]]:
+            return lambda _request: self._pings_of(controller)
+
+        yield SimpleNamespace(unary_unary=method, unary_stream=method)
 
     async def _pings_of(self, controller: SimController) -> AsyncIterator[pb.HoldResponse]:
         pings = Pings(self._world, self._broker, controller)
