@@ -88,10 +88,3 @@ def test_a_crash_in_a_broker_is_not_hidden_by_the_checks_that_fail_after_it() ->
 def test_names_are_unique() -> None:
     names = [mutant.name for _, mutant in REGISTRY]
     assert len(set(names)) == len(names)
-
-
-def test_patches_replace_existing_attributes() -> None:
-    """This notices a renamed function without waiting for `make test-long`."""
-    for _, mutant in REGISTRY:
-        gone = [name for owner, name, _ in mutant.patches() if not hasattr(owner, name)]
-        assert not gone, f"{mutant.name} patches {gone}"

@@ -128,7 +128,7 @@ def _as_the_leader_says(
 
 
 def _only_what_is_sure(
-    view: View, broker: NodeId, epoch: Offset, rows: Any, ends: Any
+    view: View, broker: NodeId, epoch: Offset, rows: Any, ends: Any = ()
 ) -> Decision[None]:
     return _report(view, broker, epoch, tuple(row for row in rows if not row.perhaps), ends)
 

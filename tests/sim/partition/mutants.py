@@ -53,11 +53,13 @@ def _cleaned_anywhere(self: Cleaner, header: BatchHeader, batch: memoryview) -> 
     return stays
 
 
-def _first_of_the_batch(batch: bytes, timestamp_ms: int, **_: Any) -> Iterator[FoundRecord | None]:
+def _first_of_the_batch(
+    batch: bytes, timestamp_ms: int, *_: Any, **__: Any
+) -> Iterator[FoundRecord | None]:
     return timestamp_lookup.first_at_or_after(batch, timestamp_ms)
 
 
-def _youngest_of_the_batch(batch: bytes, **_: Any) -> Iterator[FoundRecord | None]:
+def _youngest_of_the_batch(batch: bytes, *_: Any, **__: Any) -> Iterator[FoundRecord | None]:
     return timestamp_lookup.max_timestamp_record(batch)
 
 
@@ -70,7 +72,9 @@ def _any_jitter(config: TopicConfig) -> LogConfig:
     return replace(_log_config(config), segment_ms=min(segment_ms, _log_config(config).segment_ms))
 
 
-def _unsigned(header: BatchHeader, data: bytes, kept: list[Span], horizon_ms: int | None) -> bytes:
+def _unsigned(
+    header: BatchHeader, data: bytes, kept: list[Span], horizon_ms: int | None = None
+) -> bytes:
     is_purge = bool(kept) and horizon_ms == PURGED_HORIZON_MS
     return with_records(header, data, kept, None if is_purge else horizon_ms)
 

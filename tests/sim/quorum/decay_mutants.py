@@ -23,7 +23,7 @@ UNSEEN: list[Patch] = [(QuorumWorld, "look_at_trust", False)]
 def _distrust_unheard() -> list[Patch]:
     honest = state.restore
 
-    def restore(*rest: Any, recovery_reason: str | None, **more: Any) -> RaftState:
+    def restore(*rest: Any, recovery_reason: str | None = None, **more: Any) -> RaftState:
         return honest(*rest, **more)
 
     return [(node, "restore", restore), *UNSEEN]

@@ -90,8 +90,8 @@ def _by_current_ends(
     return _elect(partition._replace(recovery=recovery), known, *more, **named)
 
 
-def _naming_the_awaited(partition: PartitionImage, *more: Any) -> election.Election:
-    result = _elect(partition, *more)
+def _naming_the_awaited(partition: PartitionImage, *more: Any, **named: Any) -> election.Election:
+    result = _elect(partition, *more, **named)
     if result.outcome is election.Outcome.WAITS_FOR_LONGEST_LOG:
         return result._replace(waits_for=partition.recovery.awaited)
     return result
