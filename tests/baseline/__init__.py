@@ -1,13 +1,12 @@
-"""The baseline: the oldest commit from which an upgrade is promised. See decision 28.
+"""The older commits that upgrades are tested against. See decision 28.
 
-    tests/golden/baseline/
-      commit                       names it
-      protos.binpb                 its compiled protos, for `buf breaking` in `make lint`
-      broker-1/, controller-1/     data directories that its nodes have written
+    tests/golden/
+      baseline/protos.binpb   the baseline's compiled protos, for `buf breaking` in `make lint`
+      data/COMMIT/            data directories that this commit's nodes wrote
 
-With these files, `make lint` and `make test` need no git history. `make baseline` writes them.
+With these files, `make lint` and `make test` need no git history.
 
-    source         gets the baseline's source from git, and runs its nodes
-    disks          writes the data directories, and starts a cluster on them
+    source         names the baseline, gets a commit's source from git, and runs its nodes
+    disks          writes a sample of data directories, and starts a cluster on one
     shifted_clock  runs a node at another date
 """

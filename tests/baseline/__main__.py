@@ -1,4 +1,4 @@
-"""`python -m tests.baseline COMMIT` writes tests/golden/baseline for this commit."""
+"""`python -m tests.baseline COMMIT` adds data that this commit writes to tests/golden/data."""
 
 import sys
 import tempfile
@@ -9,17 +9,17 @@ from tests.baseline import disks, source
 
 def main(arguments: list[str]) -> None:
     if len(arguments) != 1:
-        sys.exit("Name the new baseline: make baseline COMMIT=HEAD")
+        sys.exit("Usage: python -m tests.baseline COMMIT")
     commit = source.resolve(arguments[0])
     if commit is None:
         sys.exit(f"COMMIT must be a commit that git has, got {arguments[0]}")
+    sample = disks.SAMPLES / commit[:8]
+    if sample.exists():
+        sys.exit(f"{sample} exists, and a sample is never rewritten")
     with tempfile.TemporaryDirectory() as scratch:
-        exported = source.export(commit, Path(scratch, "source"), "proto", *source.NODES)
-        protos = source.compile_protos(exported)
-        disks.write_golden_disks(exported, Path(scratch, "cluster"))
-    source.PROTOS_FILE.write_bytes(protos)
-    source.COMMIT_FILE.write_text(f"{commit}\n")
-    print(f"The baseline is {commit}. Commit tests/golden/baseline.")
+        exported = source.export(commit, Path(scratch, "source"), *source.NODES)
+        disks.write_sample(exported, Path(scratch, "cluster"), sample)
+    print(f"Wrote {sample}")
 
 
 if __name__ == "__main__":

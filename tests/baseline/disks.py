@@ -1,7 +1,10 @@
-"""Lets the baseline's nodes write the golden data directories, and starts a cluster on them.
+"""Lets a commit's nodes write golden data directories, and starts a cluster on them.
+
+Each sample in tests/golden/data is named after the commit that wrote it, and is never rewritten.
 
     topic       offsets
     plain       0 "deleted", before the log's start; 1 "one"; 2 "two"; 3 "three"
+    packed      0 "zipped", with a header; 1 a tombstone; both in one gzip batch
     compacted   0 "old", removed by compaction; 1 "new", with the same key; 2 "last"
     idempotent  0 "once", of an idempotent producer
     trimmed     none; the segment with two records of an idempotent producer is gone
@@ -10,9 +13,13 @@
 
 The groups `classic` and `consumer` use these protocols. Each has a member, and has committed offset
 2 of `plain`. The share group `share` has accepted "one" and "three", and released "two". Each
-transaction has also sent an offset of `plain` for a group with its name.
+transaction has also sent an offset of `plain` for a group with its name. The group `expiring` has
+committed offset 3 with metadata and a retention time, which is stored in another record version.
 
-tests/process/operations/test_baseline_disks.py checks all of this.
+The metadata also has an ACL, a SCRAM user, a quota, a broker config and a deleted topic. The
+controller has written a snapshot that includes them, and more records after it.
+
+tests/process/operations/test_stored_data.py checks all of this.
 """
 
 import json
@@ -23,17 +30,29 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, closing
 from functools import partial
 from pathlib import Path
+from uuid import UUID
 
 from confluent_kafka import AcknowledgeType, Consumer, Producer, ShareConsumer, TopicPartition
 
+from broker.boot_id import boot_id
+from klamm.common.errors import ErrorCode
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+)
 from klamm_tools.local_cluster.processes.cluster import LocalCluster
 from klamm_tools.local_cluster.processes.layout import NodeLayout
 from tests.baseline import shifted_clock
-from tests.baseline.source import GOLDEN, ROOT, data_directory, format_with, with_source
+from tests.baseline.source import ROOT, data_directory, format_with, with_source
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command
+from tests.process.raw_broker import RawBroker
 from tests.process.running import Running, running
 from tests.process.share_scenario import take
+
+SAMPLES = ROOT / "tests" / "golden" / "data"
 
 BROKER = "broker-1"
 CONTROLLER = "controller-1"
@@ -53,33 +72,39 @@ SETTINGS = {
     "log.cleaner.backoff.ms": "200",
     "log.retention.check.interval.ms": "200",
     "metadata.max.idle.interval.ms": "0",  # Keeps the metadata log short.
+    "metadata.log.max.record.bytes.between.snapshots": "3500",
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS",
 }
 
 
-def running_on_golden_disks(directory: Path) -> AbstractContextManager[Running]:
-    """Run this version's controller and broker on copies of the golden directories."""
+def running_on_sample(sample: Path, directory: Path) -> AbstractContextManager[Running]:
+    """Run this version's controller and broker on copies of a sample's data directories."""
 
     def copy_disks(cluster: LocalCluster) -> None:
         for node in (CONTROLLER, BROKER):
             shutil.rmtree(data_directory(cluster, node), ignore_errors=True)
-            shutil.copytree(GOLDEN / node, data_directory(cluster, node))
+            shutil.copytree(sample / node, data_directory(cluster, node))
 
     return _running(directory, ROOT, READ_MS, copy_disks)
 
 
-def write_golden_disks(source: Path, directory: Path) -> None:
-    """Replace the golden directories by those that the nodes of `source` write. The cluster runs in
-    the new directory `directory`."""
+def write_sample(source: Path, directory: Path, sample: Path) -> None:
+    """Run the nodes of `source` in `directory`, and copy their data to `sample`. Both directories
+    must be new."""
     with _running(directory, source, WRITTEN_MS, partial(format_with, source)) as cluster:
+        _write_metadata(cluster)
         _write_records(cluster)
         _write_groups(cluster)
         _write_share_group(cluster)
         _write_transactions(cluster)
         for node in (BROKER, CONTROLLER):
             cluster.stop(node)
-            shutil.rmtree(GOLDEN / node, ignore_errors=True)
             data = data_directory(cluster.cluster, node)
-            shutil.copytree(data, GOLDEN / node, ignore=shutil.ignore_patterns(".lock"))
+            shutil.copytree(data, sample / node, ignore=shutil.ignore_patterns(".lock"))
+    # Keep this machine's id out of the repository. Every reader then sees a reboot.
+    boot_file = sample / BROKER / "boot-id"
+    boot_file.write_text(boot_file.read_text().replace(boot_id(), str(UUID(int=0))))
 
 
 def group_member(cluster: Running, protocol: str) -> Consumer:
@@ -120,9 +145,25 @@ def _running(
     return running(directory, SETTINGS, prepare, command, brokers=1, controllers=1, secure=False)
 
 
-def _send(producer: Producer, topic: str, value: str, key: str = "key", later_ms: int = 0) -> None:
+def _send(
+    producer: Producer, topic: str, value: str | None, key: str = "key", later_ms: int = 0
+) -> None:
     producer.produce(topic, value, key, timestamp=WRITTEN_MS + later_ms)
     assert producer.flush(PROCESSES_S) == 0
+
+
+def _write_metadata(cluster: Running) -> None:
+    server = cluster.command_options()
+    acl = ("--allow-principal", "User:alice", "--operation", "Read", "--topic", "plain")
+    kafka_command("kafka-acls", *server, "--add", *acl)
+    for config, entity in (
+        ("SCRAM-SHA-256=[iterations=4096,password=secret]", ("--user", "alice")),
+        ("producer_byte_rate=1024", ("--user", "alice")),
+        ("log.retention.ms=86400000", ("--broker-defaults",)),
+    ):
+        kafka_command("kafka-configs", *server, "--alter", "--add-config", config, *entity)
+    cluster.create_topic("deleted")
+    cluster.delete_topics("deleted")
 
 
 def _write_records(cluster: Running) -> None:
@@ -131,6 +172,13 @@ def _write_records(cluster: Running) -> None:
     for value in ("deleted", "one", "two", "three"):
         _send(producer, "plain", value)
     _delete_records(cluster, "plain", before=1)
+
+    cluster.create_topic("packed")
+    packer = Producer({**cluster.client_settings, "compression.type": "gzip", "linger.ms": 10_000})
+    packer.list_topics("packed", PROCESSES_S)  # Otherwise the records may end up in two batches.
+    padding = bytes(200)  # The client compresses a batch only if that shrinks it.
+    packer.produce("packed", "zipped", "key", timestamp=WRITTEN_MS, headers={"padding": padding})
+    _send(packer, "packed", None, later_ms=1)
 
     cluster.create_topic("compacted", cleanup_policy="compact", segment_ms=TIMEOUT_MS)
     _send(producer, "compacted", "old")
@@ -164,6 +212,13 @@ def _write_groups(cluster: Running) -> None:
             record = member.poll(PROCESSES_S)
             assert record is not None
             member.commit(message=record, asynchronous=False)
+
+    partition = OffsetCommitRequestPartition(committed_offset=3, committed_metadata="note")
+    topic = OffsetCommitRequestTopic(name="plain", partitions=[partition])
+    request = OffsetCommitRequest(group_id="expiring", retention_time_ms=TIMEOUT_MS, topics=[topic])
+    with RawBroker(cluster.address(BROKER)) as broker:
+        (result,) = broker.ask(ApiKey.OFFSET_COMMIT, 2, request).topics[0].partitions
+    assert result.error_code == ErrorCode.NONE
 
 
 def _write_share_group(cluster: Running) -> None:

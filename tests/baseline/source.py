@@ -14,9 +14,10 @@ from klamm_tools.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S
 
 ROOT = Path(__file__).resolve().parents[2]
-GOLDEN = ROOT / "tests" / "golden" / "baseline"
-COMMIT_FILE = GOLDEN / "commit"
-PROTOS_FILE = GOLDEN / "protos.binpb"
+
+BASELINE = "6beb3b15d5769b76bf9d56401c6d8ead0bf7c4fb"
+"""The oldest commit from which a rolling upgrade works. It never moves."""
+PROTOS_FILE = ROOT / "tests" / "golden" / "baseline" / "protos.binpb"
 
 BUF = Path(sys.executable).with_name("buf")
 NODES = ("klamm", "klamm_tools", "controller", "broker")
@@ -25,13 +26,9 @@ NODES = ("klamm", "klamm_tools", "controller", "broker")
 NO_HISTORY = "git does not have the baseline commit; in a shallow clone, run git fetch --unshallow"
 
 
-def baseline_commit() -> str:
-    return COMMIT_FILE.read_text().strip()
-
-
 def require_baseline() -> str:
     """Return the baseline's hash. If git lacks that commit, skip the test, or fail it in CI."""
-    commit = resolve(baseline_commit())
+    commit = resolve(BASELINE)
     if commit is not None:
         return commit
     if os.environ.get("CI"):

@@ -9,7 +9,7 @@ test_metrics.py          metrics that show what needs a person
 test_alerts.py           the alerts, with a real Prometheus
 test_moves.py            reassignments under load
 test_upgrade.py          a rolling upgrade from the baseline
-test_baseline_disks.py   a start on the baseline's directories
+test_stored_data.py      a start on directories that earlier commits wrote
 test_versions.py         nodes of several versions in one cluster
 test_features.py         a new feature level after an upgrade
 """

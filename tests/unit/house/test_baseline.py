@@ -1,6 +1,5 @@
 """The golden protos are those of the baseline, and `buf breaking` finds a change against them."""
 
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -17,26 +16,22 @@ def own_files(compiled: bytes) -> list[FileDescriptorProto]:
     return [file for file in files if file.name.startswith("klamm/")]
 
 
-def test_the_baseline_is_named_by_its_full_hash() -> None:
-    assert re.fullmatch(r"[0-9a-f]{40}", source.baseline_commit())
-
-
 @pytest.mark.parametrize(("ci", "outcome"), [("true", "Failed"), ("", "Skipped")])
 def test_a_missing_baseline_commit_fails_only_in_ci(
     monkeypatch: pytest.MonkeyPatch, ci: str, outcome: str
 ) -> None:
     monkeypatch.setenv("CI", ci)
-    monkeypatch.setattr(source, "baseline_commit", lambda: "1" * 40)
+    monkeypatch.setattr(source, "BASELINE", "1" * 40)
     with pytest.raises((pytest.fail.Exception, pytest.skip.Exception)) as raised:
         source.require_baseline()
     assert raised.typename == outcome
 
 
-def test_the_golden_protos_are_those_of_the_named_commit(tmp_path: Path) -> None:
+def test_the_golden_protos_are_those_of_the_baseline(tmp_path: Path) -> None:
     commit = source.require_baseline()
     compiled = source.compile_protos(source.export(commit, tmp_path / "baseline", "proto"))
     assert own_files(compiled) == own_files(source.PROTOS_FILE.read_bytes()), (
-        f"run: make baseline COMMIT={commit}"
+        "protos.binpb must never change: restore it, and keep the protos compatible with it"
     )
 
 

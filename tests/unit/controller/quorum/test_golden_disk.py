@@ -2,7 +2,7 @@
 
 If this version writes other bytes, the format has changed, and `python -m
 tests.unit.controller.quorum.test_golden_disk` writes the directory anew. The directories in
-tests/golden/baseline must remain readable.
+tests/golden/data must remain readable.
 """
 
 import shutil
