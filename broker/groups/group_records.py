@@ -1,14 +1,14 @@
 """The records in `__consumer_offsets`. They use Kafka's formats, so Kafka's tools can read them.
 
     key                                         value; null: deleted
-    0, 1  group, topic, partition               the committed offset        OffsetCommitValue
+    1     group, topic, partition               the committed offset        OffsetCommitValue
     2     group                                 generation, members         GroupMetadataValue
     3-8   groups in the consumer protocol: see `consumer_records`
     10-   share groups: see `share_records`
 
-Every key and value starts with an int16 version. This module writes version 1 for offset keys,
-version 2 for group keys, and version 3 for both kinds of value. It can also read earlier versions.
-Source: Kafka's group-coordinator schemas.
+Every key and value starts with an int16 version. Both kinds of value have version 3, except that
+an offset with its own expiry time has version 1. This module reads only the versions that it
+writes. Source: Kafka's group-coordinator schemas.
 
 An offset's topic id is stored in a record header, which other readers ignore. Kafka stores it in
 version 4 of the value, but that format has no room for the other fields of a `TopicIdentity`
@@ -28,12 +28,14 @@ from klamm.common.ids import Offset, TopicId
 from klamm.metadata.image import MetadataImage
 from klamm.protocol.embedded import Embedded
 from klamm.protocol.errors import MalformedFrameError
-from klamm.protocol.schema import Bytes, Int32, Int64, String, array, wire
+from klamm.protocol.schema import Bytes, Int32, Int64, String, array
 from klamm.storage.records import Header, NewRecord
 
-OFFSET_KEY_VERSIONS = (0, 1)
+OFFSET_KEY_VERSION = 1
 CLASSIC_GROUP = 2
 VALUE_VERSION = 3
+EXPIRING_VALUE_VERSION = 1
+"""The only version of an offset's value that has an expiry time."""
 
 NO_EXPIRY = -1
 
@@ -88,10 +90,10 @@ class CommittedOffset(NamedTuple):
 @dataclass(slots=True, kw_only=True)
 class ClassicMemberValue:
     member_id: String = ""
-    group_instance_id: String | None = wire("3+", default=None)
+    group_instance_id: String | None = None
     client_id: String = ""
     client_host: String = ""
-    rebalance_timeout: Int32 = wire("1+", default=-1)
+    rebalance_timeout: Int32 = -1
     session_timeout: Int32 = 0
     subscription: Bytes = b""
     assignment: Bytes = b""
@@ -105,13 +107,13 @@ class ClassicGroupValue:
     generation: Int32 = 0
     protocol: String | None = None
     leader: String | None = None
-    current_state_timestamp: Int64 = wire("2+", default=-1)
+    current_state_timestamp: Int64 = -1
     """When the group entered this state, in milliseconds since the Unix epoch."""
     members: list[ClassicMemberValue] = array()
 
 
 CODECS: Mapping[int, Any] = {
-    CLASSIC_GROUP: Embedded(ClassicGroupValue, VALUE_VERSION),
+    CLASSIC_GROUP: Embedded(ClassicGroupValue, VALUE_VERSION, first_version=VALUE_VERSION),
     **consumer_records.CODECS,
     **share_records.CODECS,
 }
@@ -138,7 +140,7 @@ def offset_record(key: OffsetKey, value: CommittedOffset | None) -> NewRecord:
     if value is None:
         return NewRecord(key=_offset_key(key), value=None)
     if value.expire_ms != NO_EXPIRY:
-        head = struct.pack(">hq", 1, value.offset)
+        head = struct.pack(">hq", EXPIRING_VALUE_VERSION, value.offset)
         times = (value.commit_ms, value.expire_ms)
         data = head + _encode_string(value.metadata) + struct.pack(">qq", *times)
     else:
@@ -155,7 +157,7 @@ def _headers(topic_id: int, metadata_offset: Offset) -> tuple[Header, ...]:
 
 
 def _offset_key(key: OffsetKey) -> bytes:
-    head = struct.pack(">h", OFFSET_KEY_VERSIONS[-1])
+    head = struct.pack(">h", OFFSET_KEY_VERSION)
     return (
         head
         + _encode_string(key.group_id)
@@ -170,15 +172,16 @@ def _encode_string(text: str) -> bytes:
 
 
 def read(key: bytes | None, value: bytes | None, headers: tuple[Header, ...] = ()) -> Change | None:
-    """Decode a record, or return None if its version is unknown.
+    """Decode a record, or return None if the version of its key is unknown.
 
     Raises:
-        CorruptGroupRecordError: It is cut short, has invalid text, or lacks a header.
+        CorruptGroupRecordError: It is cut short, has invalid text, lacks a header, or has a value
+            with an unknown version.
     """
     try:
         key_reader = _Reader(key or b"")
         version = key_reader.number(">h")
-        if version in OFFSET_KEY_VERSIONS:
+        if version == OFFSET_KEY_VERSION:
             offset_key = OffsetKey(key_reader.text(), key_reader.text(), key_reader.number(">i"))
             return offset_key, None if value is None else _decode_offset(_Reader(value), headers)
         if version in CODECS:
@@ -210,7 +213,7 @@ class _Reader:
         return int(value)
 
     def text(self) -> str:
-        size = max(0, self.number(">h"))
+        size = self.number(">h")
         data = self._data[self._position : self._position + size]
         if len(data) != size:
             raise struct.error(f"expected {size} bytes, but only {len(data)} remain")
@@ -220,13 +223,13 @@ class _Reader:
 
 def _decode_offset(reader: _Reader, headers: tuple[Header, ...]) -> CommittedOffset:
     version = reader.number(">h")
-    if not 0 <= version <= VALUE_VERSION:
+    if version not in (EXPIRING_VALUE_VERSION, VALUE_VERSION):
         raise UnknownVersionError(f"unknown version {version}")
     offset = reader.number(">q")
-    leader_epoch = reader.number(">i") if version >= 3 else -1
+    leader_epoch = reader.number(">i") if version == VALUE_VERSION else -1
     metadata = reader.text()
     commit_ms = reader.number(">q")
-    expire_ms = reader.number(">q") if version == 1 else NO_EXPIRY
+    expire_ms = reader.number(">q") if version == EXPIRING_VALUE_VERSION else NO_EXPIRY
     return CommittedOffset(
         offset, leader_epoch, metadata, commit_ms, _decode_topic_identity(headers), expire_ms
     )

@@ -1,7 +1,7 @@
 """The records in `__transaction_state`, in Kafka's formats so that Kafka's tools can read them.
 
     key     version 0, the transactional id
-    value   version 0 or 1, see `TransactionLogValue`; null: the id has expired
+    value   version 1, see `TransactionLogValue`; null: the id has expired
 
 Source: Kafka's transaction-coordinator schemas.
 """
@@ -17,9 +17,6 @@ from klamm.protocol.schema import Int8, Int16, Int32, Int64, String, array, wire
 from klamm.storage.records import NewRecord
 
 _KEY = struct.Struct(">hh")
-
-DEAD_STATUS = 6
-"""The status that Kafka writes in a record that deletes the id."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -42,8 +39,7 @@ class TransactionLogValue:
     client_transaction_version: Int16 = wire("1+", default=0, tag=2)
 
 
-_V0_CODEC = Embedded(TransactionLogValue, 0)
-_V1_CODEC = Embedded(TransactionLogValue, 1, is_flexible=True)
+_CODEC = Embedded(TransactionLogValue, 1, first_version=1, is_flexible=True)
 
 
 class CorruptTransactionRecordError(ValueError):
@@ -71,14 +67,15 @@ def transaction_record(transactional_id: str, transaction: Transaction | None) -
         transaction_start_timestamp_ms=transaction.start_ms,
         client_transaction_version=transaction.version,
     )
-    return NewRecord(key=key, value=_V1_CODEC.write(value))
+    return NewRecord(key=key, value=_CODEC.write(value))
 
 
 def read(key: bytes | None, value: bytes | None) -> tuple[str, Transaction | None] | None:
-    """Decode a record. Returns None if its version is unknown.
+    """Decode a record. Returns None if the version of its key is unknown.
 
     Raises:
-        CorruptTransactionRecordError: It is truncated, or has invalid text.
+        CorruptTransactionRecordError: It is truncated, has invalid text, or has a value with an
+            unknown version or status.
     """
     data = key or b""
     try:
@@ -93,11 +90,8 @@ def read(key: bytes | None, value: bytes | None) -> tuple[str, Transaction | Non
         raise CorruptTransactionRecordError(str(error)) from error
 
 
-def _transaction(value: bytes) -> Transaction | None:
-    codec = _V0_CODEC if value[:2] == b"\0\0" else _V1_CODEC
-    stored = codec.read(value)
-    if stored.transaction_status == DEAD_STATUS:
-        return None
+def _transaction(value: bytes) -> Transaction:
+    stored = _CODEC.read(value)
     return Transaction(
         producer_id=stored.producer_id,
         epoch=stored.producer_epoch,

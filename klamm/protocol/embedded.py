@@ -24,12 +24,14 @@ class Embedded(Generic[Message]):
         cls: type[Message],
         last_version: int,
         *,
+        first_version: int = 0,
         is_flexible: bool = False,
         from_client: bool = False,
     ) -> None:
         """With `from_client`, the struct is read as leniently as a request. A later version is then
         read as the last known one, since it can only have added fields."""
         self._cls = cls
+        self._first_version = first_version
         self._last_version = last_version
         self._is_flexible = is_flexible
         self._from_client = from_client
@@ -45,7 +47,7 @@ class Embedded(Generic[Message]):
         version = int.from_bytes(data[:VERSION_BYTES], signed=True)
         if self._from_client:
             version = min(version, self._last_version)
-        if len(data) < VERSION_BYTES or not 0 <= version <= self._last_version:
+        if len(data) < VERSION_BYTES or not self._first_version <= version <= self._last_version:
             raise MalformedFrameError(f"{self._cls.__name__}: unsupported version {version}")
         reader = self._readers.get(version)
         if reader is None:

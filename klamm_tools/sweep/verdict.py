@@ -42,8 +42,8 @@ NOT_CHECKED = "Not checked:"
 """The prefix of lines that are not facts about the data."""
 
 CONSUMER_OFFSETS = "__consumer_offsets"
-_OFFSET_KEY_VERSIONS = (b"\0\0", b"\0\1")
-"""The versions that start the keys of committed offsets in this topic, followed by the group, topic
+_OFFSET_KEY_VERSION = b"\0\1"
+"""The version that starts the key of a committed offset in this topic, followed by the group, topic
 and partition. In values, the offset follows the version."""
 
 TRANSACTION_STATE = "__transaction_state"
@@ -317,7 +317,7 @@ def _committed_offsets(topics: Mapping[str, _Topic]) -> dict[tuple[str, TopicPar
         for _, record, header in log:
             key = record.key or b""
             open_partitions = topic.open_transactions.get(header.producer_id, {})
-            if key[:2] not in _OFFSET_KEY_VERSIONS or topic_partition in open_partitions:
+            if key[:2] != _OFFSET_KEY_VERSION or topic_partition in open_partitions:
                 continue
             group, rest = _read_string(key[2:])
             name, rest = _read_string(rest)

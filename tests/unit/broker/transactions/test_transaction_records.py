@@ -32,11 +32,6 @@ FLEXIBLE = (
     + struct.pack(">qq", 12, 11)
     + b"\1" + b"\2\2" + struct.pack(">h", 2)
 )  # fmt: skip
-CLASSIC = (
-    struct.pack(">hqhib", 0, 7, 3, 60_000, 1)
-    + struct.pack(">i", 1) + b"\0\2ab" + struct.pack(">iii", 2, 0, 1)
-    + struct.pack(">qq", 12, 11)
-)  # fmt: skip
 
 
 def test_records_have_kafkas_bytes() -> None:
@@ -45,23 +40,23 @@ def test_records_have_kafkas_bytes() -> None:
     assert read(KEY, FLEXIBLE) == ("id", KNOWN)
 
 
-def test_earlier_versions_can_be_read() -> None:
-    found = read(KEY, CLASSIC)
-    assert found is not None
-    assert found[1] is not None
-    assert found[1].partitions == KNOWN.partitions
-    assert found[1].version == 0
+@pytest.mark.parametrize("version", [0, 2])
+def test_a_value_with_another_version_is_rejected(version: int) -> None:
+    with pytest.raises(CorruptTransactionRecordError, match=f"unsupported version {version}"):
+        read(KEY, struct.pack(">h", version) + FLEXIBLE[2:])
+
+
+def test_an_unknown_status_is_rejected() -> None:
+    value = bytearray(FLEXIBLE)
+    value[16] = 6
+    with pytest.raises(CorruptTransactionRecordError, match="6 is not a valid TransactionStatus"):
+        read(KEY, bytes(value))
 
 
 def test_a_tombstone_removes_the_transactional_id() -> None:
     record = transaction_record("id", None)
     assert (record.key, record.value) == (KEY, None)
     assert read(KEY, None) == ("id", None)
-    dead = bytearray(CLASSIC)
-    dead[16] = 6
-    assert read(KEY, bytes(dead)) == ("id", None), (
-        "an id with Kafka's status Dead must be forgotten"
-    )
 
 
 def test_keys_of_later_versions_are_ignored() -> None:
