@@ -199,7 +199,7 @@ def check_format(files: Files, path: Path, recreate_advice: str = RECREATE_ADVIC
         recreate_advice: See `FormatError`.
 
     Raises:
-        FormatError: Another version of Klamm wrote the data.
+        FormatError: The data has no format number, or a later one.
         StartError: Apache Kafka wrote the data.
     """
     try:
@@ -228,11 +228,10 @@ def _refuse_other_format(
     path: Path, meta_data: bytes, data_format: int, names: Sequence[str], recreate_advice: str
 ) -> None:
     data_names = sorted(set(names) - _NOT_DATA)
-    if data_format == FORMAT or (data_format < FORMAT and not data_names):
+    if data_format == FORMAT or (data_format == UNNUMBERED and not data_names):
         return
-    if data_format == UNNUMBERED and meta_data.startswith(
-        b"#"
-    ):  # Java begins the file with the date.
+    # Java begins the file with the date.
+    if data_format == UNNUMBERED and meta_data.startswith(b"#"):
         raise StartError(
             f"The data directory {path} was formatted by Apache Kafka, and has {data_names[0]}. "
             "Klamm cannot import Kafka's data, and has not changed it. To start over, "
@@ -326,7 +325,7 @@ def _load(
         _refuse_other_format(path, data, data_format, names, RECREATE_ADVICE)
         meta = parse_meta(meta_path, data)
         _check_owner(path, meta, cluster_id, node_id)
-        # The file was written by Kafka's tool, by an earlier version, or by hand.
+        # The file was written by Kafka's tool, or by hand.
         if data_format != FORMAT or not has_checksum_line(data):
             _write(files, path, meta)
         return meta

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from klamm.common.data_format import FORMAT, FormatError
+from klamm.common.data_format import FormatError, describe_mismatch
 from klamm.common.errors import CommandError
 from klamm.storage.files import Files, SystemFiles
 from klamm_tools.admin_client.controllers import ControllerApi
@@ -146,8 +146,8 @@ def _read(files: Files, temporary: Path) -> "Backup":
         ) from error
     except FormatError as error:
         raise CommandError(
-            f"The cluster has data format {error.found}, and this version reads only format "
-            f"{FORMAT}, so no backup was written. Use the version of Klamm that the cluster runs."
+            f"The cluster {describe_mismatch(error.found)}, so no backup was written. Use the "
+            "version of Klamm that the cluster runs."
         ) from error
     return saved_backup
 

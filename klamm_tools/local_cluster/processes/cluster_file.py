@@ -124,16 +124,16 @@ def read(directory: Path) -> ClusterFile:
         data: dict[str, Any] = json.loads(path.read_bytes())
         return ClusterFile(
             cluster_id=data["cluster_id"],
-            can_cut=data.get("can_cut", False),
-            cuts=tuple(data.get("cuts", ())),
-            cut_links=frozenset(map(frozenset, data.get("cut_links", ()))),
-            events=tuple(map(_node_event, data.get("node_events", ()))),
+            can_cut=data.get("can_cut", False),  # The earliest files of format 1 lack this key.
+            cuts=tuple(data["cuts"]),
+            cut_links=frozenset(map(frozenset, data["cut_links"])),
+            events=tuple(map(_node_event, data["node_events"])),
             controllers=tuple(
                 NodeEntry(
                     name=controller_name(controller["id"]),
                     node_id=controller["id"],
                     pid=_pid_if_alive(controller["pid"]),
-                    paused=controller.get("paused", False),
+                    paused=controller["paused"],
                     address=controller["grpc"],
                 )
                 for controller in data["controllers"]
@@ -143,7 +143,7 @@ def read(directory: Path) -> ClusterFile:
                     name=f"broker-{broker['id']}",
                     node_id=broker["id"],
                     pid=_pid_if_alive(broker["pid"]),
-                    paused=broker.get("paused", False),
+                    paused=broker["paused"],
                     address=broker["kafka"],
                     rack=broker["rack"],
                 )

@@ -1,6 +1,5 @@
 """Every program refuses data of another format with one message, and leaves them as they are."""
 
-import json
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -22,15 +21,15 @@ from klamm_tools.cli import app
 from klamm_tools.container import plan, volumes
 from klamm_tools.container.machine import RealMachine
 from klamm_tools.kafka_cli import command, storage
-from klamm_tools.local_cluster.processes import cluster_file
 from klamm_tools.local_cluster.processes.cluster import LocalCluster
 from tests.unit.controller.recovery.directories import SOURCE, prepare
+from tests.unit.klamm_tools.cli.cluster_json import write_cluster_json
 
 Told = pytest.CaptureFixture[str]
 Snapshot = Callable[[Path, int], Path]
 
-EARLIER = "written by an earlier version of Klamm"
-LATER = "written by a later version of Klamm"
+NO_FORMAT = f"has no {FORMAT_KEY}"
+LATER = f"was written by a later version of Klamm: it has data format {FORMAT + 1}"
 KAFKAS_KEYS = "version=1\ncluster.id=c\nnode.id=1\ndirectory.id=JEXY6aqzQY-32P5TStzaFg\n"
 BOTH = "node.id=1\ncluster.id=c\nprocess.roles=broker,controller\ncontroller.quorum.voters=1@h:9093"
 
@@ -75,11 +74,11 @@ def open_directory(path: Path) -> None:
     DataDirectory.open(path, "c", NodeId(1)).close()
 
 
-@pytest.mark.parametrize(("found", "said"), [(UNNUMBERED, EARLIER), (FORMAT + 1, LATER)])
+@pytest.mark.parametrize(("found", "said"), [(UNNUMBERED, NO_FORMAT), (FORMAT + 1, LATER)])
 def test_a_node_refuses_a_directory(tmp_path: Path, found: int, said: str) -> None:
     path = used(tmp_path / "data", found)
     before = tree(tmp_path)
-    with pytest.raises(FormatError, match=f"{path} was {said}: it has data format {found},"):
+    with pytest.raises(FormatError, match=f"{path} {said}, and this version reads only"):
         open_directory(path)
     assert tree(tmp_path) == before
 
@@ -97,17 +96,6 @@ def test_a_later_format_is_refused_even_without_data(tmp_path: Path) -> None:
         open_directory(formatted(tmp_path / "data", FORMAT + 1))
 
 
-def test_raising_the_number_refuses_the_data_of_today(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    path = used(tmp_path / "data", FORMAT)
-    open_directory(path)
-    for module in ("directory", "common.data_format"):
-        monkeypatch.setattr(f"klamm.{module}.FORMAT", FORMAT + 1)
-    with pytest.raises(FormatError, match=EARLIER):
-        open_directory(path)
-
-
 def test_data_of_kafka_are_called_so(tmp_path: Path) -> None:
     path = used(tmp_path / "data")
     (path / META_PROPERTIES).write_text(f"#\n#Sat Nov 21 04:00:00 UTC 2026\n{KAFKAS_KEYS}")
@@ -116,18 +104,18 @@ def test_data_of_kafka_are_called_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("old", ["data", "data/broker", "data/controller"])
-def test_neither_role_is_started_or_formatted_beside_older_data(
+def test_neither_role_is_started_or_formatted_beside_unnumbered_data(
     tmp_path: Path, old: str, capsys: Told
 ) -> None:
     used(tmp_path / old)
     config = tmp_path / "server.properties"
     config.write_text(f"{BOTH}\nlog.dirs={tmp_path}/data\n")
     before = tree(tmp_path)
-    with pytest.raises(FormatError, match=EARLIER):
+    with pytest.raises(FormatError, match=NO_FORMAT):
         server.commands(read_file(config))
     for words in (["info"], ["format", "-t", "c"], ["format", "-t", "c", "--ignore-formatted"]):
         assert command.run_tool(storage.run, [*words, "-c", str(config)]) == 1
-        assert EARLIER in "".join(capsys.readouterr())
+        assert NO_FORMAT in "".join(capsys.readouterr())
     assert tree(tmp_path) == before
 
 
@@ -146,7 +134,7 @@ def test_klamm_up_refuses_a_cluster(tmp_path: Path, options: list[str], capsys: 
     before = tree(tmp_path)
     assert app.run(["up", "--dir", str(tmp_path), *options]) == 1
     said = capsys.readouterr().err
-    assert said.count(EARLIER) == 1
+    assert said.count(NO_FORMAT) == 1
     assert f"`klamm down --dir {tmp_path} && rm -r {tmp_path}`" in said
     with pytest.raises(FormatError):
         LocalCluster.open(tmp_path)
@@ -158,11 +146,10 @@ def test_klamm_restart_stops_no_node_that_could_not_start_again(
 ) -> None:
     """Klamm was updated while the cluster ran."""
     used(tmp_path / "broker-4" / "data")
-    broker = {"id": 4, "pid": None, "paused": False, "kafka": "localhost:9092", "rack": None}
-    cluster = {"cluster_id": "c", "controllers": [], "brokers": [broker], "events": []}
-    (tmp_path / cluster_file.NAME).write_text(json.dumps(cluster))
+    broker = {"id": 4, "pid": None, "kafka": "localhost:9092", "rack": None}
+    write_cluster_json(tmp_path, [], [broker])
     assert app.run(["restart", "broker-4", "--dir", str(tmp_path)]) == 1
-    assert EARLIER in capsys.readouterr().err
+    assert NO_FORMAT in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -181,7 +168,7 @@ def test_a_container_refuses_a_volume(tmp_path: Path, variables: dict[str, str],
     key = "ZOO_DATA_DIR" if "ZOOKEEPER_CLIENT_PORT" in variables else "KAFKA_LOG_DIRS"
     listener = {"KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://localhost:9092"}
     chosen = plan.plan(Arguments(), {**variables, **listener, key: volume}, RealMachine())
-    with pytest.raises(FormatError, match=f"{path} was {EARLIER}.*docker compose down -v"):
+    with pytest.raises(FormatError, match=f"{path} {NO_FORMAT}.*docker compose down -v"):
         volumes.check(chosen)
 
 
@@ -193,11 +180,11 @@ def test_recover_and_restore_refuse_a_directory(
     before = tree(tmp_path)
     for words in (["--yes"], ["--dry-run"], ["--restore", str(source)]):
         assert recovery(["--dir", str(path), *words]) == 1
-        assert f"{path} was {EARLIER}" in capsys.readouterr().err
+        assert f"{path} {NO_FORMAT}" in capsys.readouterr().err
     assert tree(tmp_path) == before
 
 
-@pytest.mark.parametrize(("found", "said"), [(UNNUMBERED, EARLIER), (FORMAT + 1, LATER)])
+@pytest.mark.parametrize(("found", "said"), [(UNNUMBERED, NO_FORMAT), (FORMAT + 1, LATER)])
 def test_restore_refuses_a_snapshot(
     tmp_path: Path, snapshot: Snapshot, found: int, said: str, capsys: Told
 ) -> None:
@@ -207,7 +194,7 @@ def test_restore_refuses_a_snapshot(
     assert app.run(["metadata", "restore", "--from", str(source), "--dir", f"{tmp_path}/new"]) == 1
     assert recovery(["--restore", str(source), "--dir", f"{tmp_path}/formatted"]) == 1
     lines = capsys.readouterr().err.splitlines()
-    assert [line.startswith(f"klamm: The file {source} was {said}") for line in lines] == [True] * 2
+    assert [line.startswith(f"klamm: The file {source} {said}") for line in lines] == [True] * 2
     assert tree(tmp_path) == before
 
 
@@ -219,5 +206,5 @@ def test_a_controller_refuses_a_snapshot_that_was_copied_into_its_directory(
     snapshot(tmp_path / METADATA_LOG, FORMAT)
     check_data_format(SystemFiles(), tmp_path)
     path = snapshot(tmp_path / METADATA_LOG, UNNUMBERED)
-    with pytest.raises(FormatError, match=f"{path} was {EARLIER}"):
+    with pytest.raises(FormatError, match=f"{path} {NO_FORMAT}"):
         check_data_format(SystemFiles(), tmp_path)

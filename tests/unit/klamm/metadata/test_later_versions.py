@@ -92,7 +92,7 @@ def test_known_levels_and_removed_features_are_accepted(name: str, level: int) -
 
 def test_a_log_that_does_not_name_its_format_stops_the_node() -> None:
     first = FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_MAX)
-    with pytest.raises(UnknownRecordError, match="has data format 0"):
+    with pytest.raises(UnknownRecordError, match=f"has no {FORMAT_KEY}"):
         loaded(batch(*written(first)))
 
 

@@ -19,6 +19,7 @@ from klamm.v1 import records_pb2 as records
 from klamm_tools.cli import output
 from klamm_tools.cli.app import COMMANDS, SECTIONS, run
 from tests.unit.klamm.quorum_status.views import leaderless
+from tests.unit.klamm_tools.cli.cluster_json import write_cluster_json
 from tests.unit.klamm_tools.cli.fake_controllers import FakeControllers
 
 TOPIC_ID = UUID(int=7)
@@ -150,12 +151,7 @@ def test_how_a_command_finds_the_controllers(controllers: FakeControllers, tmp_p
     assert controllers.addresses == ["c1:9093", "c2:9093"]
     assert run(["brokers", "list", "--bootstrap-server", "b:1,[::1]:2"], controllers.network()) == 0
     assert controllers.addresses == ["controller-of-b:1,[::1]:2"]
-    told = {
-        "cluster_id": "c",
-        "controllers": [{"id": 1, "pid": os.getpid(), "grpc": "127.0.0.1:9093"}],
-        "brokers": [],
-    }
-    (tmp_path / "cluster.json").write_text(json.dumps(told))
+    write_cluster_json(tmp_path, [{"id": 1, "pid": os.getpid(), "grpc": "127.0.0.1:9093"}])
     assert run(["brokers", "list", "--dir", str(tmp_path)], controllers.network()) == 0
     assert controllers.addresses == ["127.0.0.1:9093"]
     (tmp_path / "last-cluster").write_text(f"{tmp_path}\n")
@@ -304,9 +300,7 @@ def test_status_does_not_show_controllers_of_other_machines_as_down(
 ) -> None:
     """A controller that has joined a local cluster from elsewhere is none of its processes. Its
     id may be the number in another controller's name."""
-    nodes = [{"id": 102, "pid": None, "grpc": "127.0.0.1:9093"}]
-    told = {"cluster_id": "c", "controllers": nodes, "brokers": []}
-    (tmp_path / "cluster.json").write_text(json.dumps(told))
+    write_cluster_json(tmp_path, [{"id": 102, "pid": None, "grpc": "127.0.0.1:9093"}])
     assert run(["status", "--dir", str(tmp_path)], controllers.network()) == 0
     said = capsys.readouterr().out
     assert f" in {tmp_path} has " in said, "another directory must be named"

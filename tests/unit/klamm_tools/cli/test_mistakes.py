@@ -17,6 +17,7 @@ from klamm_tools.cli import tour_script
 from klamm_tools.cli.app import run
 from klamm_tools.local_cluster.processes import state
 from tests.deadline import DEADLINE_S
+from tests.unit.klamm_tools.cli.cluster_json import write_cluster_json
 from tests.unit.klamm_tools.cli.fake_controllers import FakeControllers
 
 MOCKED: dict[str, Any] = {"test.mock.num.brokers": 1}
@@ -130,9 +131,10 @@ def test_commands_ask_for_a_directory_if_several_clusters_run(
 def test_nodes_without_a_supervisor_cannot_be_started(
     words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    (tmp_path / "cluster.json").write_text(
-        '{"cluster_id": "c", "controllers": [{"id": 1, "pid": null, "grpc": "a:1"}],'
-        ' "brokers": [{"id": 1, "pid": null, "kafka": "b:1", "rack": "r"}]}'
+    write_cluster_json(
+        tmp_path,
+        [{"id": 1, "pid": None, "grpc": "a:1"}],
+        [{"id": 1, "pid": None, "kafka": "b:1", "rack": "r"}],
     )
     assert run([*words, "--dir", str(tmp_path)], FakeControllers(down=True).network()) == 1
     assert capsys.readouterr().err == (

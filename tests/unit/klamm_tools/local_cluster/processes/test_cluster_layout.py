@@ -146,6 +146,18 @@ def test_the_format_of_cluster_json(directory: Path) -> None:
     assert [path.name for path in directory.iterdir()] == ["cluster.json"]
 
 
+def test_a_cluster_json_without_can_cut_is_read(directory: Path) -> None:
+    """Commit 615214ae writes such a file, and it stays in the directory of a stopped cluster."""
+    directory.mkdir()
+    cluster_file.write(layout(directory, 1, 1), {})
+    expected = cluster_file.read(directory)
+    path = directory / cluster_file.NAME
+    data = json.loads(path.read_text())
+    del data["can_cut"]
+    path.write_text(json.dumps(data))
+    assert cluster_file.read(directory) == expected
+
+
 def test_an_ended_process_has_no_pid(directory: Path) -> None:
     """As after SIGKILL of `klamm up`."""
     directory.mkdir()
