@@ -137,9 +137,10 @@ app = typer.Typer(
 
 def _print_version(wanted: bool) -> None:
     if wanted:
+        from klamm.common.data_format import FORMAT
         from klamm.telemetry import build
 
-        typer.echo(f"klamm {build.VERSION} (build {build.DIGEST})")
+        typer.echo(f"klamm {build.VERSION} (build {build.DIGEST}), data format {FORMAT}")
         raise typer.Exit
 
 
@@ -148,7 +149,10 @@ def _options(
     version: Annotated[
         bool,
         typer.Option(
-            "--version", callback=_print_version, is_eager=True, help="Print the version."
+            "--version",
+            callback=_print_version,
+            is_eager=True,
+            help="Print the version, the build and the data format.",
         ),
     ] = False,
 ) -> None:

@@ -30,7 +30,7 @@ def write_partition(cluster: Running, topic: str) -> Path:
 
 def test_nodes_show_the_version_that_the_command_prints(own_cluster: Running) -> None:
     _, printed, _ = klamm("--version")
-    _, version, _, build = printed.strip().removesuffix(")").split()
+    _, version, _, build = printed.partition(")")[0].split()
     series = f'klamm_build_info{{build="{build}",version="{version}"}}'
     for node in (BROKER, "controller-1"):
         assert own_cluster.metric(node, series) == 1

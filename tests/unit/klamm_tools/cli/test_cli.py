@@ -10,9 +10,11 @@ from uuid import UUID
 
 import pytest
 
+from klamm.common.data_format import FORMAT
 from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode
 from klamm.common.ids import format_uuid
 from klamm.quorum_status.survey import Survey
+from klamm.telemetry import build
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import quorum_pb2 as quorum
 from klamm.v1 import records_pb2 as records
@@ -143,6 +145,13 @@ def test_unreachable_controllers_exit_with_3(
     assert run(["brokers", "list", *HERE, "--timeout", "0.5"], controllers.network()) == 3
     assert capsys.readouterr().err.startswith(
         "klamm: No controller responded: c1:9093: timed out; c2:9093: "
+    )
+
+
+def test_the_version_includes_the_data_format(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["--version"]) == 0
+    assert capsys.readouterr().out == (
+        f"klamm {build.VERSION} (build {build.DIGEST}), data format {FORMAT}\n"
     )
 
 
