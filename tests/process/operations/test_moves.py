@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
 from klamm_tools.cli import reassign as reassign_command
 from klamm_tools.cli.app import run
+from klamm_tools.cli.moves import Broker, Constraints, Move, Partition, plan
 from tests.child_process import child_process
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm, run_kafka_command
@@ -92,6 +93,26 @@ def copies(broker: Path) -> list[Path]:
     return list(broker.glob(f"**/{TOPIC}-*"))
 
 
+@contextmanager
+def pause_after_planning(cluster: Running, node: str) -> Iterator[None]:
+    """Make `reassign` pause a node after it has planned the moves, and before it starts them.
+
+    If a broker were paused before the command, it might be fenced before the plan is made, and a
+    plan gives no replicas to a fenced broker. The controllers accept the moves either way.
+    """
+
+    def plan_and_pause(
+        partitions: Sequence[Partition], brokers: Iterable[Broker], constraints: Constraints
+    ) -> list[Move]:
+        moves = plan(partitions, brokers, constraints)
+        cluster.pause(node)
+        return moves
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(reassign_command, "plan", plan_and_pause)
+        yield
+
+
 @pytest.mark.smoke
 def test_partitions_leave_a_broker_although_their_new_broker_is_killed(
     own_cluster: Running, cleanup: ExitStack
@@ -101,8 +122,9 @@ def test_partitions_leave_a_broker_although_their_new_broker_is_killed(
     reader = cleanup.enter_context(closing(Reader(own_cluster.client_settings)))
     with Workload(own_cluster.client_settings, TOPIC, PARTITIONS) as load:
         load.wait_acknowledged(GO_ON)
-        own_cluster.pause("broker-4")  # The new broker must get no records before it is killed.
-        reassign(own_cluster, TOPIC, "--away-from", "1", "--no-wait")
+        # The new broker must get no records before it is killed.
+        with pause_after_planning(own_cluster, "broker-4"):
+            reassign(own_cluster, TOPIC, "--away-from", "1", "--no-wait")
         own_cluster.kill("broker-4")
         load.wait_acknowledged(GO_ON)
         assert held_by(own_cluster) == {1, 2, 3, 4}, (
@@ -250,8 +272,8 @@ def test_kafkas_command_throttles_a_move_until_it_is_verified(
     cluster: Running, tmp_path: Path
 ) -> None:
     fill(cluster, "verified")
-    plan = {"version": 1, "partitions": [{"topic": "verified", "partition": 0, "replicas": [4]}]}
-    (tmp_path / "plan").write_text(json.dumps(plan))
+    moves = {"version": 1, "partitions": [{"topic": "verified", "partition": 0, "replicas": [4]}]}
+    (tmp_path / "plan").write_text(json.dumps(moves))
     command = ("kafka-reassign-partitions", *cluster.command_options("broker-1"))
     line = (*command, "--reassignment-json-file", str(tmp_path / "plan"))
     kafka_command(*line, "--execute", "--throttle", "1")
