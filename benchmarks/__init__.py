@@ -29,6 +29,7 @@ These modules support the benchmarks:
 
     command.py          shared options, checks for missing tools, and the final report
     results.py          medians and ranges, and their Markdown tables
+    provenance.py       the commit and the machine that are named below each table
     warm_up.py          keeps a cluster under load until its JIT compilers are quiet
     systems.py          the options for Klamm and Apache Kafka, and readings of their processes
     nodes.py            a cluster of three controllers and three brokers
@@ -45,7 +46,7 @@ These modules support the benchmarks:
     counted_broker.py   a broker that counts its function calls
 
 The benchmarks import helpers from `tests`, but `tests` must not import them. So the unit tests of
-their code are here, in `test_comparison.py`.
+their code are here, in `test_comparison.py` and `test_provenance.py`.
 """
 
 import os

@@ -10,9 +10,8 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from benchmarks import systems
+from benchmarks import provenance, systems
 from benchmarks.results import Results, Table
-from tests.evidence.running import describe_machine
 from tests.process.server import JARS
 
 ROUNDS = 3
@@ -91,9 +90,10 @@ def measure_systems(
     return columns
 
 
-def print_table(markdown: str) -> None:
-    """Print a table, followed by the machine and the Python that it was measured with."""
-    print(f"{markdown}\n\nMeasured on {describe_machine()}.\n", flush=True)
+def print_table(markdown: str, checkout: Path = systems.ROOT) -> None:
+    """Print a table, followed by the commit of the measured checkout, and the machine."""
+    commit = provenance.describe_commit(checkout)
+    print(f"{markdown}\n\nMeasured at {commit} on {provenance.describe_machine()}.\n", flush=True)
 
 
 def conclude(problems: Sequence[str] = ()) -> int:

@@ -121,7 +121,9 @@ def main() -> int:
         for case in arguments.cases or CASES:
             lines += count(nodes, case, block_count, arguments.top)
         lines += asyncio.run(count_empty_polls(nodes, block_count, arguments.top))
-    print_table(markdown_table(("partitions", "consumers", "function calls"), lines))
+    print_table(
+        markdown_table(("partitions", "consumers", "function calls"), lines), arguments.checkout
+    )
     return conclude()
 
 

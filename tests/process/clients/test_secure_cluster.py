@@ -94,7 +94,7 @@ def test_commands_find_their_certificates(
     assert "User:CN=admin" in capsys.readouterr().out
 
 
-# The same tests as in plain text, with a secure cluster. `make evidence` runs all of them.
+# The same tests as in plain text, with a secure cluster. KLAMM_SECURE=1 secures the others, too.
 
 
 def test_a_controller_and_a_partition_leader_are_killed(own_cluster: Running) -> None:

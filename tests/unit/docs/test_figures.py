@@ -1,13 +1,10 @@
-"""The published tables of measurements are copies of what `make evidence` has recorded."""
+"""The published tables of measurements are copies of the output in benchmarks/recorded."""
 
 import re
 from pathlib import Path
 
-import pytest
-
-from tests.evidence.results import OUTPUTS
-
 ROOT = Path(__file__).resolve().parents[3]
+OUTPUTS = Path("benchmarks/recorded")
 
 
 def tables(path: Path) -> list[str]:
@@ -30,13 +27,26 @@ def test_each_table_about_performance_comes_from_a_recorded_run() -> None:
         assert table in recorded, f"copy the table from {OUTPUTS}, and check the text around it"
 
 
-@pytest.mark.parametrize(
-    ("row", "page"),
-    [("sizing", "docs/how-to/size-a-cluster.md"), ("yardstick", "benchmarks/yardstick/README.md")],
-)
-def test_a_page_has_the_table_of_its_row(row: str, page: str) -> None:
-    [recorded] = tables(ROOT / OUTPUTS / f"{row}.txt")
-    assert recorded in tables(ROOT / page)
+def test_the_sizing_guide_has_the_recorded_table() -> None:
+    [recorded] = tables(ROOT / OUTPUTS / "sizing.txt")
+    assert recorded in tables(ROOT / "docs/how-to/size-a-cluster.md")
+
+
+def test_each_link_to_a_benchmarks_output_names_its_commit_and_machine() -> None:
+    paragraphs = [
+        (page.name, " ".join(paragraph.split()))
+        for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md"))
+        for paragraph in page.read_text().split("\n\n")
+    ]
+    for output in (ROOT / OUTPUTS).iterdir():
+        if output.stem in ("kafka-suite", "soak-cluster"):  # These are checks, not benchmarks.
+            continue
+        [origin] = set(re.findall(r"^Measured (at .*)\.$", output.read_text(), re.MULTILINE))
+        assert re.match(r"at commit \w+ on ", origin), f"{output.name}: commit first, then measure"
+        citing = [(name, text) for name, text in paragraphs if f"recorded/{output.name}" in text]
+        assert citing, f"no page links to {output.name}"
+        for name, text in citing:
+            assert origin in text, f"{name}: copy the commit and the machine from {output.name}"
 
 
 def test_the_score_in_kafkas_suite_is_the_recorded_one() -> None:
