@@ -9,11 +9,12 @@ Source: Kafka's transaction-coordinator schemas.
 import struct
 from dataclasses import dataclass
 
-from broker.transactions.state import NO_PRODUCER_ID, Transaction, TransactionStatus, by_topic
+from broker.transactions.state import Transaction, TransactionStatus, by_topic
 from klamm.common.ids import TopicPartition
 from klamm.protocol.embedded import Embedded
 from klamm.protocol.errors import MalformedFrameError
 from klamm.protocol.schema import Int8, Int16, Int32, Int64, String, array, wire
+from klamm.storage.record_batch import NO_PRODUCER_ID
 from klamm.storage.records import NewRecord
 
 _KEY = struct.Struct(">hh")
