@@ -116,6 +116,8 @@ class SimBroker:
         """Whether the broker's process is running."""
         self.has_power = True
         self.hears_metadata = True
+        self.hears_metadata_from_s = 0.0
+        """It hears none before this time either."""
         self.cut_off_at_s = -inf
         """When it last decided something while it knew that it had lost the controllers."""
         self.obstacle = Obstacle.NONE

@@ -253,12 +253,8 @@ class Faults(FaultProfile):
         if found is not None and world.rng.random() < LAGGING_MOVES:
             leader = found.partitions[index].leader
             if leader in world.brokers:
-                world.go_on(self._delay_metadata(world.brokers[leader]))
-
-    async def _delay_metadata(self, broker: SimBroker) -> None:
-        broker.hears_metadata = False
-        await asyncio.sleep(self.world.rng.uniform(*METADATA_LAG_S))
-        broker.hears_metadata = True
+                lag_s = world.rng.uniform(*METADATA_LAG_S)
+                world.brokers[leader].hears_metadata_from_s = world.loop.time() + lag_s
 
     def _fail_over(self) -> None:
         """There is no active controller for a while; or there is one again."""

@@ -74,8 +74,8 @@ class SimFollower:
             await asyncio.sleep(world.rng.uniform(*HEARS_S))
             if world.loop.time() - asked_s > FROZEN_S:
                 continue  # It asks again, and meanwhile answers the requests that have waited.
-            hears = broker.hears_metadata and world.connects(broker, world.quorum.active)
-            if hears and self._is_behind():
+            hears = broker.hears_metadata and world.loop.time() >= broker.hears_metadata_from_s
+            if hears and world.connects(broker, world.quorum.active) and self._is_behind():
                 await self._read()
                 own = self._loader.image.brokers.get(broker.id)
                 if own is not None and own.broker_epoch == broker.uptime:
