@@ -457,8 +457,8 @@ def check_data_format(directory: Path, recreate_advice: str | None = None) -> No
     if recreate_advice is None:
         quoted = shlex.quote(str(directory))
         recreate_advice = (
-            "choose another directory with `klamm up --dir DIR`, or delete this cluster with "
-            f"`klamm down --dir {quoted} && rm -r {quoted}`"
+            "choose another directory with `klamm up --dir DIR`, or stop this cluster with the "
+            f"version that started it, and delete it with `rm -r {quoted}`"
         )
     for kind in NodeKind:
         for path in sorted(directory.glob(f"{kind.value}-*/data")):

@@ -135,7 +135,7 @@ def test_klamm_up_refuses_a_cluster(tmp_path: Path, options: list[str], capsys: 
     assert app.run(["up", "--dir", str(tmp_path), *options]) == 1
     said = capsys.readouterr().err
     assert said.count(NO_FORMAT) == 1
-    assert f"`klamm down --dir {tmp_path} && rm -r {tmp_path}`" in said
+    assert f"the version that started it, and delete it with `rm -r {tmp_path}`" in said
     with pytest.raises(FormatError):
         LocalCluster.open(tmp_path)
     assert tree(tmp_path) == before
