@@ -8,14 +8,17 @@ import inspect
 from collections.abc import Callable
 from inspect import Parameter
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
+from tests.process.namespaces import planted as trial_bugs
 from tests.sim.loading import mutants as loading
 from tests.sim.mutants import REGISTRY
 from tests.sim.offsets import mutants as offsets
 from tests.sim.partition import mutants as partition
 from tests.sim.replication import mutants as replication
+from tests.soak import planted as leaks
 
 MUTANTS = (
     *(mutant for _, mutant in REGISTRY),
@@ -69,6 +72,21 @@ def test_each_planted_bug_fits_what_it_replaces() -> None:
         if (why := misfit(owner, name, replacement))
     ]
     assert not misfits, "\n".join(misfits)
+
+
+@pytest.mark.parametrize(
+    "plant",
+    [
+        leaks.plant_in_broker,
+        *(bug for _, bug in inspect.getmembers(trial_bugs, inspect.isfunction)),
+    ],
+)
+def test_each_bug_for_real_processes_fits_what_it_replaces(plant: Callable[[], object]) -> None:
+    with mock.patch.object(mock.patch, "object") as patch:
+        plant()
+    assert patch.call_args_list
+    for (owner, name, *replacement), _ in patch.call_args_list:
+        assert misfit(owner, name, replacement[0] if replacement else mock.Mock()) == "", name
 
 
 @pytest.mark.parametrize(
