@@ -174,7 +174,7 @@ async def test_idle_partitions_are_sent_only_once(tmp_path: Path) -> None:
     assert sum(rows[1:]) <= 4, "partitions without new records were fetched again and again"
     # Registered anew, as after `kafka-cluster unregister`: the leader lets nobody into an ISR who
     # has last fetched under the former epoch.
-    epochs.append(EPOCHS[TWO] + 1)
+    epochs.append(Offset(EPOCHS[TWO] + 1))
     count = len(asked)
     await wait_until(
         lambda: any(
