@@ -17,6 +17,7 @@ from pathlib import Path
 
 from broker.replica import prefetch_pool
 from klamm.metadata.image import PartitionImage
+from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.storage.records import NewRecord
 from tests.sim import threads
 from tests.sim.brokers.broker import DATA, SimBroker
@@ -224,8 +225,10 @@ class SickDisks(Outages):
 
     def _mount_again(self, broker: SimBroker) -> None:
         """The page cache is lost, but the boot id stays. The file system writes in order: after
-        holes or garbage, and without a reboot, the broker takes that log for damaged."""
+        holes or garbage, or a batch whose epoch has not reached its checkpoint, and without a
+        reboot, the broker takes that log for damaged."""
         broker.files.heal()
+        broker.files.write_back_contents(LEADER_EPOCH_CHECKPOINT)
         broker.files.crash(self.world.rng, is_ordered=True)
 
     async def _check_at_end(self) -> None:
