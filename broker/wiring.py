@@ -130,12 +130,7 @@ class Broker:
             connect=connect,
             boot_id=boot_id,
         )
-        self._disk_watch = DiskWatch(
-            files,
-            directory.path,
-            abandon=self.replicas.roles.abandon,
-            are_reports_received=lambda: self._losses.are_all_received,
-        )
+        self._disk_watch = DiskWatch(files, directory.path, abandon=self.replicas.roles.abandon)
         self._advanced_clock = AdvancedClock(clock)
         self.groups = GroupCoordinator(config, self.replicas, self._advanced_clock, connect)
         self._transactions = Transactions(

@@ -14,7 +14,8 @@
     directory_state         the state machine of a replica's directory
     loss_verdict            decides whether a replica has lost records, and what to report
     partition               one replica's role, ISR and waiting requests
-    partition_log           one replica's log, producer state, retention and flushing
+    partition_log           one replica's log, producer state and retention
+    flushing                flushes logs in threads, before their records are acknowledged
     admission               validates produced batches
     producer_state          tracks what each producer has appended
     producer_state_manager  rebuilds the producer state from the log
@@ -28,10 +29,10 @@
     disk_reserve            reserves disk space, so that the broker can recover from a full disk
     disk_watch              stops the broker if its whole disk has failed
     log_prefetcher          prefetches log data that is not in the page cache
-    prefetch_pool           loads that data in threads, and detects a hanging disk
+    prefetch_pool           loads that data in threads
     maintenance             schedules all periodic work on partitions
     expiry                  removes expired segments and producers
-    recovery_points         flushes all logs, and records how far they are durable
+    recovery_points         records from where each log has to be checked after a crash
     verification            verifies checksums in the background
     resignation             gives up leadership if no follower reaches this broker
     follower_silence        measures how long no follower has reached this broker

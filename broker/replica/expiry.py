@@ -99,7 +99,7 @@ async def _expire_confirmed(
 ) -> None:
     with task_failures.guarded(partition, "retention"):
         await partition.prefetcher.prefetch(partition.trial_read_for_expiry)
-        async with partition.log.between_flushes():
+        async with partition.between_flushes():
             removed_segments = partition.expire(clock_advance_since) if partition.is_usable else ()
         if removed_segments:
             await save_producers_up_to(partition, partition.log.log_start_offset)

@@ -92,11 +92,6 @@ class Fetchers:
             if not len(fetcher):
                 self._stop(leader)
 
-    def on_left_isr(self, partition: FollowedPartition, leader: NodeId) -> None:
-        """A replica has left the ISR, and still follows `leader`; see `Fetcher.on_left_isr`."""
-        if (fetcher := self._fetchers.get(leader)) is not None:
-            fetcher.on_left_isr(partition)
-
     def on_brokers(self, image: MetadataImage) -> None:
         """Handle a change of brokers, which may have given a leader a new address, or its first."""
         for leader, fetcher in list(self._fetchers.items()):

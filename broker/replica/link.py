@@ -8,8 +8,7 @@ from klamm.net.kafka_link import KafkaLink
 from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
 
 FETCH_VERSION = 17
-"""This version has topic ids (13), the replica's broker epoch (15), and Klamm's
-`unflushed_records`."""
+"""This version has topic ids (13), and the replica's broker epoch (15)."""
 
 
 class Link(Protocol):

@@ -11,8 +11,8 @@ unclean recovery. A current leader keeps leading if no running replica could rep
     COMPLETE                       nothing is missing
     PERHAPS_LOST                   records may be missing
     UNUSABLE                       its log cannot be used now
-    PERHAPS_LOST_BY_POWER_FAILURE  unflushed records may be gone
-    LOST_BY_POWER_FAILURE          unflushed records are gone
+    PERHAPS_LOST_BY_POWER_FAILURE  the last records may be gone
+    LOST_BY_POWER_FAILURE          the last records are gone
     LOST                           committed records are gone
     DAMAGED                        flushed records are gone or damaged
 
@@ -37,13 +37,16 @@ empty files that log recovery leaves in the directory (`disk/marks.py`).
         that high watermark is above zero
      9  there is no directory, but the partition may simply be new       PERHAPS_LOST (P)
     10  the log is marked as perhaps lost: recovery has found a damaged  PERHAPS_LOST (P)
-        batch, or has cut off what looked like an unfinished write
-    11  the machine went down while the broker ran (a killed process     PERHAPS_LOST (P)
-        does not count), or the disk is a snapshot of a running broker
+        batch, or has cut off data that may have been flushed (F)
+    11  the directory is a copy of a running broker's, or the machine    PERHAPS_LOST (P)
+        went down under a broker that acknowledged from memory (F)
     12  none of these                                                    COMPLETE
 
     (A) The controllers already know that the partition's records are gone, and they wait for an
         unclean election.
+    (F) A broker flushes records before it acknowledges them, so a power failure is no worse than a
+        kill: it takes or tears only writes that nobody relies on. Brokers up to commit 6beb3b15
+        did not. A disk that ignores fsync shows in row 8.
     (P) The verdict ends in _BY_POWER_FAILURE if the machine went down while the broker ran.
 
      #  the evidence while the broker runs                               verdict
@@ -56,10 +59,6 @@ empty files that log recovery leaves in the directory (`disk/marks.py`).
     17  the check has found the log DAMAGED, and since then the replica  DAMAGED
         has neither led nor fetched from a leader
     18  none of these                                                    COMPLETE
-
-A broker whose whole disk has failed judges all its logs as PERHAPS_LOST_BY_POWER_FAILURE, and
-reports them all before it exits. As in a power failure, unflushed records will be gone when the
-disk is mounted again.
 
 `report_for` says whether a verdict is reported:
 
@@ -147,12 +146,12 @@ class Evidence(NamedTuple):
     """The boot id has changed since the last process, which did not shut down gracefully."""
     may_lack_writes: bool = False
     """The same, or the disk is a copy of a running broker's, and that has not been reported yet."""
+    has_flushed_first: bool = False
+    """The last process used this very directory, and acknowledged only flushed records."""
 
     # After the check.
     has_failed: bool = False
     """A disk error has taken the partition offline."""
-    has_disk_failed: bool = False
-    """The broker's whole disk has failed, or has become read-only."""
     has_missed_purge: bool = False
     """The log may have records that the leader knew to be deleted or aborted (decision 58)."""
     has_damaged_batch: bool = False
@@ -181,8 +180,7 @@ class ReplicaStatus(NamedTuple):
     """This replica is in the ISR, or is eligible."""
     is_another_complete: bool
     previously_active: tuple[NodeId, ...] = ()
-    """The replicas whose brokers may have been active when the last process ended, or when the
-    disk failed."""
+    """The replicas whose brokers may have been active when the last process ended."""
     may_join: bool = False
     """The log failed in the current leader epoch, whose leader may be relying on its last fetch."""
     is_last_leader: bool = False
@@ -208,8 +206,6 @@ class LossReport(NamedTuple):
 
 def judge(evidence: Evidence) -> LossVerdict:
     """The verdict on a replica, by rows 1 to 18 of the table above."""
-    if evidence.has_disk_failed:
-        return LossVerdict.PERHAPS_LOST_BY_POWER_FAILURE
     if evidence.is_checked:
         return _judge_after_check(evidence)
     verdict = _judge_at_check(evidence)
@@ -236,7 +232,8 @@ def _judge_at_check(evidence: Evidence) -> LossVerdict:
         return LossVerdict.DAMAGED
     if evidence.end_offset < saved.high_watermark:
         return LossVerdict.DAMAGED if evidence.is_flushed_log_missing else LossVerdict.LOST
-    if state not in UNCHECKED or saved.is_marked_perhaps_lost or evidence.may_lack_writes:
+    may_lack_acknowledged = evidence.may_lack_writes and not evidence.has_flushed_first
+    if state not in UNCHECKED or saved.is_marked_perhaps_lost or may_lack_acknowledged:
         return LossVerdict.PERHAPS_LOST
     return LossVerdict.COMPLETE
 
@@ -266,8 +263,6 @@ def report_for(evidence: Evidence, status: ReplicaStatus) -> LossReport | None:
 def _should_report(verdict: LossVerdict, evidence: Evidence, status: ReplicaStatus) -> bool:
     if verdict is LossVerdict.COMPLETE:
         return False
-    if evidence.has_disk_failed:
-        return True  # Its metadata may be too old to show that it is in the ISR.
     if verdict in BY_POWER_FAILURE and status.is_last_leader:
         return True
     if verdict is LossVerdict.UNUSABLE:

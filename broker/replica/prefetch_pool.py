@@ -9,9 +9,7 @@ trial read finds the next uncached range: first in the indexes, then the batch h
 records. Trial reads run on the event loop, so they always see the log's current state.
 
 Separate threads serve offset lookups, and any reads that a write is waiting for, so neither queues
-behind consumers that replay old data. A hanging disk does not stop the broker's heartbeats, so the
-controller cannot notice it. Instead, `is_hanging` detects the problem, and the broker asks to be
-fenced.
+behind consumers that replay old data.
 
 docs/decisions/067-old-data-is-loaded-in-threads.md lists the reads that can still block the event
 loop.
@@ -43,11 +41,6 @@ lookup in a 1 GB segment needs about forty."""
 BACKGROUND_MAX = 10_000
 """How many reads `begin` queues. Any further readers are told to retry after RETRY_S."""
 RETRY_S = 0.1
-
-HANG_MS = 9_000
-"""The disk counts as hanging if loads are running, but none has made progress for this long. This
-matches the default `broker.session.timeout.ms`, after which a broker with a blocked event loop is
-fenced."""
 
 TrialRead = Callable[[], object]
 
@@ -89,20 +82,11 @@ class PrefetchPool:
         self._running_count = 0
         self._progress_ms = 0
         """When a load last made progress, or started while no other was running."""
-        self._was_hanging = False
 
-    def is_hanging(self) -> bool:
-        """Whether the disk hangs; see HANG_MS. Each change is logged."""
-        stalled_ms = self._clock.monotonic_ms() - self._progress_ms
-        is_hanging = self._running_count > 0 and stalled_ms >= HANG_MS
-        if is_hanging and not self._was_hanging:
-            _log.error(
-                "the disk is hanging: asking to be fenced until it responds", for_ms=stalled_ms
-            )
-        elif self._was_hanging and not is_hanging:
-            _log.info("the disk is responding again")
-        self._was_hanging = is_hanging
-        return is_hanging
+    @property
+    def stalled_ms(self) -> int:
+        """How long the running loads have made no progress; 0 if there are none."""
+        return self._clock.monotonic_ms() - self._progress_ms if self._running_count else 0
 
     async def load(self, trial_read: TrialRead, lane: Lane) -> bool:
         """Load everything that a read needs. There is no deadline, because a disk read cannot be

@@ -1,4 +1,4 @@
-"""Flushes all logs periodically, and records how far each one is durable: its recovery point."""
+"""Periodically saves each log's indexes and producer state, and records its recovery point."""
 
 import asyncio
 from collections.abc import Iterable, Iterator
@@ -47,7 +47,7 @@ async def _checkpoint_each(
     flushed keeps its point."""
     for partition in queue:
         await time_slices.wait()
-        is_changed = partition.is_usable and partition.log.saved_version != partition.log.version
+        is_changed = partition.is_usable and not partition.log.is_saved
         if is_changed and not partition.log.are_derived_files_recent:
             await partition.prefetcher.prefetch(
                 partition.log.active_segment.indexes.trial_read_for_save
@@ -61,7 +61,7 @@ async def _checkpoint_each(
                 recovery_point = await _checkpoint(partition, log_directory)
             except (OSError, StorageError) as error:
                 failure = classify(error, Operation.CHECKPOINT, "checkpoint", partition.name)
-                partition.on_flush_failed(failure)
+                partition.on_checkpoint_failed(failure)
         # Meanwhile, the name may have passed to a later topic, or the offsets to different records.
         if token.is_current:
             log_directory.checkpoint_files.note_recovery_point(partition.name, recovery_point)
@@ -78,7 +78,7 @@ async def _checkpoint(partition: Partition, log_directory: LogDirectory) -> Offs
     version = log.version
     durable_offset = log.end_offset
     is_empty = durable_offset == log.log_start_offset and not producers.has_state
-    is_flushed = (is_empty and not log.is_start_offset_unsaved) or log.saved_version == version
+    is_flushed = (is_empty and not log.is_start_offset_unsaved) or log.is_saved
     if not is_flushed and log.are_derived_files_recent:
         durable_offset = min(durable_offset, await asyncio.to_thread(log.checkpoint))
     elif not is_flushed:
@@ -89,7 +89,7 @@ async def _checkpoint(partition: Partition, log_directory: LogDirectory) -> Offs
         durable_offset = min(
             durable_offset, await asyncio.to_thread(producers_saver(log, producers))
         )
-        log.coarse_end_at_save = coarse_end
+        log.note_derived_files_saved(coarse_end)
     if partition.is_usable and log.version == version:
         log_directory.record_flushed(
             partition.name, OpenedPartition(partition.topic_id, log, producers)

@@ -27,7 +27,6 @@ from broker.replica.disk.log_directory import LogDirectory
 from broker.replica.disk.pending_partitions import IMMEDIATE_CREATIONS_MAX, PendingPartitions
 from broker.replica.fenced import RecentlyFenced
 from broker.replica.fetchers import Fetchers
-from broker.replica.loss_verdict import Evidence, ReplicaStatus
 from broker.replica.partition import Partition
 from broker.replica.throttles import FollowerThrottle, LeaderThrottle
 from broker.replica.topic_configs import TopicConfigs
@@ -181,34 +180,11 @@ class Roles:
         self._release_unused()
         self._follow_history()
 
-    def abandon(self) -> bool:
-        """Stop all replicas for good because the disk has failed, and report that each may have
-        lost its unflushed records. No replica gets a role again, and no log is flushed.
-
-        Returns:
-            False if nothing is reported, because the broker has no registration. Its logs may
-            still have unflushed records, from an earlier registration or a process that was killed.
-        """
-        had_registration = self.has_registration
+    def abandon(self) -> None:
+        """Stop all replicas for good, because the disk has failed. No replica gets a role again,
+        and no log is flushed."""
         self.is_abandoned = True
         self._revoke_roles()
-        if not had_registration:
-            return False
-        # Other disks may have failed a moment earlier, and their brokers may have more records.
-        active = {*self._context.active_brokers, *self.recently_fenced()}
-        for topic in self.image.topics.by_id.values():
-            for _, partition in self._changed_partitions(topic, images.EMPTY):
-                name = _topic_partition(topic, partition)
-                state = self._partitions.directory(name).state
-                evidence = Evidence(state, is_checked=True, has_disk_failed=True)
-                active_replicas = tuple(
-                    replica for replica in partition.replicas if replica in active
-                )
-                status = ReplicaStatus.of(partition, self._me)._replace(
-                    previously_active=active_replicas
-                )
-                self._context.report_loss(name, topic.topic_id, evidence, status)
-        return True
 
     def _registration_in(self, image: MetadataImage) -> _Registration | None:
         """Return this process's current registration, or None if the image lacks it."""
@@ -383,7 +359,6 @@ class Roles:
         partition.become_leader(image)
 
     def _make_follower(self, partition: Partition, image: PartitionImage, log: LogLine) -> None:
-        was_in_isr = partition.is_in_isr
         if partition.become_follower(image):
             log(
                 "following",
@@ -393,8 +368,6 @@ class Roles:
                 end_offset=partition.log.end_offset,
             )
             self._fetchers.follow(partition, image.leader, self.image)
-        elif was_in_isr and not partition.is_in_isr:
-            self._fetchers.on_left_isr(partition, image.leader)
 
     def _reconfigure(self, changed_resources: Collection[tuple[ResourceType, str]]) -> Steps:
         """Apply config changes for topics, or for the brokers, which supply every topic's

@@ -115,25 +115,15 @@ class Log:
         self._missing_from = recovered.report.missing_from
         self._change_count = 0
         """Counts file changes and truncations, which the end offset alone would not reveal."""
-        self.saved_version: Version | None = None
-        """The last `version` for which both the log and its owner's files are fully on disk. The
-        owner (the code that uses this log) sets it."""
-        self.coarse_end_at_save: CoarseEnd | None = None
-        """The `coarse_end` at which indexes and the owner's snapshot were last saved, if known.
-
-        The owner sets this.
-        """
-        self.snapshot_end = LOG_START
-        """The offset that the owner's snapshot is known to cover. The owner (the code that uses
-        this log) advances it."""
+        self._saved_version: Version | None = None
+        self._coarse_end_at_save: CoarseEnd | None = None
+        self._snapshot_end = LOG_START
         self.before_truncation: Callable[[Truncation], None] = lambda _: None
         """A hook for the owner to durably invalidate its files before records are truncated.
 
         If the hook raises, the log is not truncated.
         """
         self.validity_token = ValidityToken()
-        self.rewritten_records = 0
-        """How many records an earlier process may have left unflushed; see `rewrite_unflushed`."""
 
     @classmethod
     def open(
@@ -184,9 +174,12 @@ class Log:
                 on_checked,
                 before_recovery_truncation,
             )
-            return cls(files, directory, config, recoverer.run(clean_shutdown=clean_shutdown))
+            log = cls(files, directory, config, recoverer.run(clean_shutdown=clean_shutdown))
         except OSError as error:
             raise classify(error, Operation.WRITE, "open the log in", directory) from error
+        if log.end_offset < SAVE_INTERVAL_RECORDS and log.size_bytes < SAVE_INTERVAL_BYTES:
+            log.note_derived_files_saved(log.coarse_end)  # The whole log is a short tail.
+        return log
 
     @classmethod
     def reopen(
@@ -208,8 +201,8 @@ class Log:
             return None
         log = cls(files, directory, config, recovered)
         log._segments.mark_synced(log.end_offset)
-        log.saved_version = log.version
-        log.coarse_end_at_save = log.coarse_end
+        log.note_saved()
+        log.note_derived_files_saved(log.coarse_end)
         return log
 
     def describe_flushed(self) -> FlushedLog | None:
@@ -312,7 +305,28 @@ class Log:
     @property
     def are_derived_files_recent(self) -> bool:
         """Whether the saved indexes and snapshot are recent enough that they need no sync."""
-        return self.coarse_end == self.coarse_end_at_save
+        return self.coarse_end == self._coarse_end_at_save
+
+    def note_derived_files_saved(self, coarse_end: CoarseEnd) -> None:
+        """Note that the indexes and the owner's snapshot are on disk as of this `coarse_end`."""
+        self._coarse_end_at_save = coarse_end
+
+    @property
+    def is_saved(self) -> bool:
+        """Whether nothing has changed since `note_saved`."""
+        return self._saved_version == self.version
+
+    def note_saved(self) -> None:
+        """Note that both the log and its owner's files are fully on disk."""
+        self._saved_version = self.version
+
+    def has_snapshot_up_to(self, offset: Offset) -> bool:
+        """Whether the owner's snapshot is known to cover the records before `offset`."""
+        return self._snapshot_end >= offset
+
+    def note_snapshot(self, end_offset: Offset) -> None:
+        """Note that the owner's snapshot on disk covers the records before `end_offset`."""
+        self._snapshot_end = end_offset
 
     # Appends.
 
@@ -614,7 +628,6 @@ class Log:
         """
         self._ensure_usable()
         start = max(durable_end, self.log_start_offset)
-        self.rewritten_records = max(0, self.end_offset - start)
         with self._failure.attempting("write again", Operation.WRITE):
             if self._checkpoint is not None:
                 self._checkpoint.rewrite()
@@ -737,7 +750,7 @@ class Log:
         self._change_count += 1
         self.validity_token.is_current = False
         self.validity_token = ValidityToken()
-        self.snapshot_end = LOG_START
+        self._snapshot_end = LOG_START
 
     def delete_before(self, offset: Offset) -> None:
         """Delete the segments whose records are all before `offset`, except for the active one."""
@@ -804,6 +817,16 @@ class Log:
             if token.is_current:
                 write()
 
+    def save_snapshot(
+        self, token: ValidityToken, end_offset: Offset, write: Callable[[], None]
+    ) -> None:
+        """As `unless_truncated`, for the owner's snapshot of the records before `end_offset`. It is
+        skipped if another thread has written a later one."""
+        with self._disk_lock:
+            if token.is_current and end_offset >= self._snapshot_end:
+                write()
+                self._snapshot_end = end_offset
+
     def remove_replaced(self) -> None:
         """Delete the files of segments that were replaced.
 
@@ -831,6 +854,7 @@ class Log:
         """
         if self._closed:
             return
+        self._saved_version = None  # The index files may change.
         try:
             self.undo_failed_append()
             if self._failure.reason is None and self.end_offset > self.log_start_offset:

@@ -77,6 +77,9 @@ class RecoveryTruncation:
     unfinished: bool = False
     """The data looks like an unfinished write, or was not known to be durable. It is possible that
     nothing acknowledged was lost, but there is no way to check."""
+    is_unwritten: bool = False
+    """The data was not known to be durable, and is cut short or has sectors of zeros. That is what
+    a power failure leaves of a write that was never flushed, and not what a flipped bit does."""
 
     def __str__(self) -> str:
         what = (
@@ -378,6 +381,7 @@ class Recoverer:
         if followed_by is None:
             later = filter(self._implies_earlier_complete, self._segments[index + 1 :])
             followed_by = next((segment.base_offset for segment in later), None)
+        is_cut_short = damage.unfinished and found is None
         if found is not None and self._was_not_synced(index, damage.position, rest[: found[0]]):
             damage = Damage(damage.position, f"{damage.reason}; {_NOT_SYNCED}")
         elif followed_by is not None and self._refuses:
@@ -390,6 +394,7 @@ class Recoverer:
         self._remove_from(index + 1)
         if damage.position == segment.size_bytes:
             return
+        has_hole = was_not_written(rest, damage.position, self._end)
         self._record_truncation(
             RecoveryTruncation(
                 path=str(segment.path),
@@ -398,6 +403,7 @@ class Recoverer:
                 reason=damage.reason,
                 followed_by=followed_by,
                 unfinished=(damage.unfinished and followed_by is None) or self._is_unflushed,
+                is_unwritten=self._is_unflushed and (is_cut_short or has_hole),
             )
         )
         segment.file.truncate(damage.position)
@@ -437,6 +443,7 @@ class Recoverer:
                     reason="the previous segment ends before it starts",
                     followed_by=segment.base_offset if size_bytes else None,
                     unfinished=self._is_unflushed,
+                    is_unwritten=self._is_unflushed,
                 )
             )
             segment.remove()

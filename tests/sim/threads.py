@@ -35,7 +35,7 @@ STALL_S = 0.05, 3.0
 WITH_LOCKS = "broker.", "klamm.storage."
 """The packages whose locks are simulated."""
 
-MAY_WAIT = "Log.truncate_to", "Log.truncate_fully_and_start_at", "FlushTracker.flush_if_due"
+MAY_WAIT = "Log.truncate_to", "Log.truncate_fully_and_start_at"
 """The functions in which a broker's event loop may wait for a flush. Decision 67 gives reasons."""
 
 

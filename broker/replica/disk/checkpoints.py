@@ -37,7 +37,7 @@ def offsets_of(partitions: Iterable[Partition]) -> tuple[Offsets, Offsets]:
     starts = (
         partition for partition in partitions if partition.retention.has_deleted_records_on_disk
     )
-    return {partition.name: partition.high_watermark for partition in partitions}, {
+    return {partition.name: partition.durable_high_watermark for partition in partitions}, {
         partition.name: partition.log_start_offset for partition in starts
     }
 
@@ -131,6 +131,7 @@ class Checkpoints:
             is_flushed_log_missing=name in self._log_directory.missing_logs,
             has_lost_power=self._log_directory.last_use.has_lost_power,
             may_lack_writes=self._may_lack_writes,
+            has_flushed_first=self._log_directory.last_use.has_flushed_first,
         )
 
     def high_watermark_of(self, name: TopicPartition, default: Offset) -> Offset:

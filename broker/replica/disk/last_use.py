@@ -4,9 +4,9 @@
   replaced after each registration.
 - `<id>.incarnation` shows that a failed startup may have registered with this disk. It is removed
   when `broker-epoch` is written.
-- `boot-id` reveals a reboot, which may have lost unflushed records. It is replaced once the
-  controllers know about the loss.
-- `active-brokers` lists the brokers that may still have those records. It is also kept until the
+- `boot-id` reveals a reboot, which may have lost unflushed records. Its second line says that none
+  of those were acknowledged. It is replaced once the controllers know about any loss.
+- `active-brokers` lists the brokers that may still have lost records. It is also kept until the
   controllers know.
 - `.kafka_cleanshutdown` shows that every record was flushed. It is removed before the first write
   to a log.
@@ -38,6 +38,8 @@ _log = logger(__name__)
 ACTIVE_BROKERS = "active-brokers"
 BOOT_ID = "boot-id"
 BROKER_EPOCH = "broker-epoch"
+FLUSHES_FIRST = "flushes before it acknowledges"
+"""The second line of `boot-id`. Brokers up to commit 6beb3b15 did not, and wrote only the first."""
 INCARNATION_SUFFIX = ".incarnation"
 _INCARNATION_FILE = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(INCARNATION_SUFFIX)}")
 
@@ -54,6 +56,7 @@ class LastUse:
         self._directory = directory
         self._boot_id = ""
         self._written_boot_id = ""
+        self._is_flushes_first_written = False
         self._incarnation_ids: list[UUID] = []
         """The incarnation ids of the registrations since `broker-epoch` was written, oldest
         first."""
@@ -67,6 +70,9 @@ class LastUse:
         running."""
         self.has_lost_power = False
         """Whether the machine went down while the broker ran."""
+        self.has_flushed_first = False
+        """Whether the last process had this very directory, not a copy, and flushed every record
+        before it acknowledged it. A power failure has then taken nothing that was acknowledged."""
         self.active_brokers: tuple[NodeId, ...] | None = None
         """The brokers that were active when the last process ended; None if that is unknown."""
         self.is_all_durable = False
@@ -87,17 +93,18 @@ class LastUse:
             OSError: A file cannot be read.
         """
         self._boot_id = boot_id
-        self._written_boot_id = self._read(BOOT_ID).decode(errors="replace").strip()
+        first_line, _, rest = self._read(BOOT_ID).decode(errors="replace").partition("\n")
+        self._written_boot_id = first_line.strip()
+        self._is_flushes_first_written = rest.strip() == FLUSHES_FIRST
         self.clean_shutdown_epoch = self._read_epoch(CLEAN_SHUTDOWN, if_damaged=NO_BROKER_EPOCH)
         written_epoch = self._read_epoch(BROKER_EPOCH, if_damaged=DAMAGED_EPOCH)
         self.broker_epoch = max(written_epoch, self.clean_shutdown_epoch)
         self._incarnation_ids = self._read_incarnation_ids(entries)
         is_clean = self.clean_shutdown_epoch != NO_BROKER_EPOCH
-        previous_boot_id = self._written_boot_id.partition("/")[0]
-        self.has_lost_power = not is_clean and previous_boot_id not in (
-            "",
-            boot_id.partition("/")[0],
-        )
+        boot, _, copy = boot_id.partition("/")
+        previous_boot, _, previous_copy = self._written_boot_id.partition("/")
+        self.has_lost_power = not is_clean and previous_boot not in ("", boot)
+        self.has_flushed_first = self._is_flushes_first_written and copy == previous_copy
         has_boot_id_changed = has_logs and not is_clean and boot_id != self._written_boot_id
         self.may_lack_writes = self.has_lost_power or has_boot_id_changed
         self.active_brokers = self._read_active_brokers()
@@ -116,7 +123,7 @@ class LastUse:
         Raises:
             OSError: The mark may still be there.
         """
-        if not self.may_lack_writes:
+        if not self.may_lack_writes and self._written_boot_id != self._boot_id:
             try:
                 self.write_boot_id()  # From now on, this says that no record can be missing.
             except OSError as error:
@@ -160,15 +167,17 @@ class LastUse:
             self._forget_incarnations(self._incarnation_ids.copy())
 
     def write_boot_id(self) -> None:
-        """Write the current boot id, unless the file already has it.
+        """Write the current boot id and FLUSHES_FIRST, unless the file already has them. Records
+        that an earlier process has acknowledged from memory must have been flushed.
 
         Raises:
             OSError.
         """
         with self._write_lock:
-            if self._written_boot_id != self._boot_id:
-                self._write(BOOT_ID, f"{self._boot_id}\n".encode())
+            if self._written_boot_id != self._boot_id or not self._is_flushes_first_written:
+                self._write(BOOT_ID, f"{self._boot_id}\n{FLUSHES_FIRST}\n".encode())
                 self._written_boot_id = self._boot_id
+                self._is_flushes_first_written = True
 
     def write_active_brokers(self, broker_ids: Iterable[NodeId]) -> None:
         """Record which brokers are active.

@@ -65,7 +65,6 @@ from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.files import Files, rewrite_whole, unless_disk_is_full
 from klamm.storage.log import Log, LogConfig, Truncation
 from klamm.storage.recovery import RecoveryTruncation
-from klamm.storage.segment_indexes import SAVE_INTERVAL_BYTES, SAVE_INTERVAL_RECORDS
 from klamm.telemetry import metrics
 from klamm.telemetry.logs import logger
 
@@ -313,7 +312,7 @@ class LogDirectory:
         try:
             self._lower_offsets_to_end(name, opened)
             if self.last_use.clean_shutdown_epoch < 0:
-                self._rewrite_unflushed(name, opened, config)
+                self._rewrite_unflushed(name, opened)
         except (OSError, StorageError):
             opened.log.abandon()
             raise
@@ -325,9 +324,7 @@ class LogDirectory:
         opened.marks = frozenset(marks)
         return opened
 
-    def _rewrite_unflushed(
-        self, name: TopicPartition, opened: OpenedPartition, config: TopicConfig
-    ) -> None:
+    def _rewrite_unflushed(self, name: TopicPartition, opened: OpenedPartition) -> None:
         """Rewrite whatever the last process is not known to have flushed. If its fsync failed, the
         page cache still has that data, but no later fsync would write it.
 
@@ -337,8 +334,8 @@ class LogDirectory:
         if Mark.RECREATED in self._marks.marks_of(name, opened.topic_id):
             rewrite_whole(self._files_in(name), self._path(name) / PARTITION_METADATA)
         opened.log.rewrite_unflushed(self.checkpoint_files.recovery_point(name))
-        if opened.log.rewritten_records >= config.flush_messages:
-            opened.log.flush()  # Flush before a leader commits them, and while off the event loop.
+        if not self.last_use.has_flushed_first and not opened.log.is_flushed:
+            opened.log.flush()  # The last process may have acknowledged these records from memory.
 
     def _lower_offsets_to_end(self, name: TopicPartition, opened: OpenedPartition) -> None:
         """Lower any saved offsets that are past the end of a newly opened log. Otherwise they would
@@ -379,8 +376,9 @@ class LogDirectory:
         self, name: TopicPartition, topic_id: TopicId, truncation: RecoveryTruncation
     ) -> None:
         """Mark a log that recovery is about to truncate, because nothing else would show afterwards
-        that the data was there."""
-        if truncation.bytes_removed:
+        that the data was there. What a power failure has left unwritten was never acknowledged."""
+        is_harmless = truncation.is_unwritten and self.last_use.has_flushed_first
+        if truncation.bytes_removed and not is_harmless:
             self._marks.add(
                 name, topic_id, Mark.PERHAPS_LOST if truncation.unfinished else Mark.LOST
             )
@@ -566,7 +564,7 @@ class LogDirectory:
 
     def is_recorded_as_flushed(self, name: TopicPartition, log: Log) -> bool:
         """Whether the whole log is on the disk, and `write_flushed_logs` will record that."""
-        return log.saved_version == log.version and str(name) in self._flushed_lines
+        return log.is_saved and str(name) in self._flushed_lines
 
     def record_flushed(self, name: TopicPartition, opened: OpenedPartition) -> None:
         """Note that all of a partition's state is on disk, for `write_flushed_logs`. The caller
@@ -575,7 +573,7 @@ class LogDirectory:
         Raises:
             OSError.
         """
-        opened.log.saved_version = opened.log.version
+        opened.log.note_saved()
         self._flushed_lines.pop(str(name), None)
         state = opened.log.describe_flushed()
         # The next startup has to rediscover any damage or marks.
@@ -622,9 +620,9 @@ class LogDirectory:
             log.undo_failed_append()
             if log.end_offset > log.log_start_offset or log.has_failed:
                 log.flush()  # First, because the disk may be too full for the other files.
-            if opened.producers.has_state and log.snapshot_end < log.end_offset:
-                log.saved_version = None  # Otherwise the next start would read the log's tail.
-            if log.saved_version == log.version:
+            # Without a whole snapshot, the next start would read the log's tail.
+            has_snapshot = not opened.producers.has_state or log.has_snapshot_up_to(log.end_offset)
+            if log.is_saved and has_snapshot:
                 log.abandon()
                 return True
             has_content = log.end_offset > log.log_start_offset or opened.producers.table
@@ -675,7 +673,7 @@ class LogDirectory:
             log.end_offset == self.checkpoint_files.recovery_points.get(name)
             and not log.recovery.truncations
         ):
-            log.saved_version = log.version
+            log.note_saved()
         for truncation in log.recovery.truncations:
             _log.warning(
                 "log truncated during recovery",
@@ -692,8 +690,6 @@ class LogDirectory:
         except CorruptLogError:
             log.abandon()
             raise
-        if log.end_offset < SAVE_INTERVAL_RECORDS and log.size_bytes < SAVE_INTERVAL_BYTES:
-            log.coarse_end_at_save = log.coarse_end  # The whole log is a short tail.
         return OpenedPartition(topic_id, log, producers)
 
     def _load_producers(self, path: Path, log: Log) -> ProducerStateManager:
@@ -704,7 +700,7 @@ class LogDirectory:
         start = log.log_start_offset
         if snapshot is not None:
             start = producers.restore(snapshot, log.epochs, now_ms)
-        log.snapshot_end = start
+        log.note_snapshot(start)
         producers.replay(log, start, now_ms)
         return producers
 
@@ -762,15 +758,10 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
     token = log.validity_token
     is_undamaged = log.damaged_from is None
 
-    def write(snapshot: bytes) -> None:
-        if end_offset >= log.snapshot_end:  # Another thread may have written a later one.
-            write_producers(log, snapshot)
-            log.snapshot_end = end_offset
-
     def save() -> Offset:
         durable_offset = log.checkpoint()
         if is_undamaged:
-            log.unless_truncated(token, partial(write, encode()))
+            log.save_snapshot(token, end_offset, partial(write_producers, log, encode()))
         return durable_offset
 
     return save

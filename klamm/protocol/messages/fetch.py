@@ -15,7 +15,6 @@ Other versions added:
 
 from klamm.protocol.api import ApiKey, Request
 from klamm.protocol.schema import (
-    FIRST_OWN_TAG,
     ZERO_UUID,
     Int8,
     Int16,
@@ -46,9 +45,7 @@ class FetchPartition:
     partition_max_bytes: Int32 = 0
     replica_directory_id: Uuid = wire("17+", default=ZERO_UUID, tag=0)
     high_watermark: Int64 = wire("18+", default=2**63 - 1, tag=1)
-    unflushed_records: Int64 = wire("17+", default=0, tag=FIRST_OWN_TAG)
-    """Klamm's own, between brokers: how many offsets before `fetch_offset` the follower may have
-    only in memory (decision 57)."""
+    # Followers of commit 6beb3b15 send tag 100 here, so it must not get another meaning.
 
 
 @message

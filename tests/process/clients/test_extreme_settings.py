@@ -83,7 +83,6 @@ def try_on_replicas(key: ConfigKey, value: str, directory: Path) -> None:
         world.end_transaction(TRANSACTIONAL[0], is_commit=True)
         world.replicate()
         world.read()
-        world.tick()
         world.restart(1, "stop")
         check_deadlines(world, "now")
 

@@ -1,4 +1,5 @@
-"""Checks each response to a produce request with acks=all: the ISR has the acknowledged records.
+"""Checks each response to a produce request: the acknowledged records are on the leader's disk and,
+with acks=all, in the logs of the whole ISR.
 
 So an early acknowledgement is found even if no failover follows that loses them. The check goes by
 the controllers' ISR and by the logs of its members, not by what the leader believes. It only looks:
@@ -31,6 +32,7 @@ class _Batch(NamedTuple):
     records_count: int
     leader: Partition
     leader_epoch: Epoch
+    is_acks_all: bool
 
 
 _Batches = dict[tuple[str, int], _Batch]
@@ -48,14 +50,16 @@ def _handle(
     request: ProduceRequest,
 ) -> ProduceResponse | Awaitable[ProduceResponse | None] | None:
     response = produce.handle(services, context, request)
-    if request.acks != produce.ACKS_ALL:
+    if not request.acks:
         return response
     batches: _Batches = {}
     for topic in request.topic_data:
         for row in topic.partition_data:
             if row.records and (leader := services.replicas.partition(topic.name, row.index)):
                 records_count = peek_header(row.records).records_count
-                batches[topic.name, row.index] = _Batch(records_count, leader, leader.leader_epoch)
+                batches[topic.name, row.index] = _Batch(
+                    records_count, leader, leader.leader_epoch, request.acks == produce.ACKS_ALL
+                )
 
     async def check_later(pending: Awaitable[ProduceResponse | None]) -> ProduceResponse | None:
         return _checked(world, batches, await pending)
@@ -73,7 +77,11 @@ def _checked(
         for row in topic.partition_responses:
             if row.error_code == ErrorCode.NONE:
                 batch = batches[topic.name, row.index]
-                _check_isr(world, batch, Offset(row.base_offset + batch.records_count - 1))
+                end = Offset(row.base_offset + batch.records_count)
+                if batch.leader.leader_epoch == batch.leader_epoch:  # So nothing was truncated.
+                    world.flush_claims.check_flushed(batch.leader.log, "is acknowledged", end)
+                if batch.is_acks_all:
+                    _check_isr(world, batch, Offset(end - 1))
     return response
 
 

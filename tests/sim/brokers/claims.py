@@ -6,7 +6,8 @@ meet. But the simulated disk knows what is durable, so no power has to fail:
     a flush returns, or `Log.flushed_offset` is read    the records, their epochs, and the topic id
     a recovery point is noted                           also their index entries, but for the tail
     a log is noted for `flushed-logs`                   also the producers, but for the tail
-    the controllers add a follower to an ISR            the records of its backlog
+    a leader commits, or a follower fetches             the records before that offset
+    a write with acks=1 is acknowledged                 its records; see `acknowledgements`
 
 The checks draw no random numbers and do no file operations, so they change no run.
 """
@@ -20,8 +21,9 @@ from typing import TYPE_CHECKING, Any
 from broker.replica.disk.checkpoint_files import CheckpointFiles
 from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
+from broker.replica.fetch_plan import FetchPlan
 from broker.replica.partition import Partition
-from klamm.common.ids import LOG_START, Epoch, NodeId, Offset, TopicId, TopicPartition
+from klamm.common.ids import LOG_START, Offset, TopicPartition
 from klamm.storage.epoch_checkpoint import EpochCheckpoint
 from klamm.storage.files import Files
 from klamm.storage.log import Log, ValidityToken
@@ -53,12 +55,9 @@ class FlushClaims:
         """The segments whose indexes were rebuilt. For membership only."""
         self._unrepaired: set[EpochCheckpoint] = set()
         """The checkpoints that recovery failed to rewrite. For membership only."""
-        self._backlogs: dict[tuple[TopicId, int, Epoch, NodeId], Offset] = {}
-        """The leader's high watermark when each follower was last behind it, or in the ISR."""
 
     def installed(self) -> AbstractContextManager[None]:
         """Observe all brokers during a block, with any bug that is planted in them."""
-        controllers = self._world.controllers
         flushed_offset = vars(Log)["flushed_offset"].fget
         return patched(
             [
@@ -70,8 +69,8 @@ class FlushClaims:
                 (Log, "flushed_offset", property(self._claiming(flushed_offset))),
                 _after(CheckpointFiles, "note_recovery_point", self._on_recovery_point),
                 _after(LogDirectory, "record_flushed", self._on_noted),
-                _after(Partition, "_apply_step", self._on_leader_step),
-                (controllers, "on_joined", self._on_joined),
+                _after(Partition, "_on_high_watermark", self._on_committed),
+                _after(FetchPlan, "add", self._on_fetch),
             ]
         )
 
@@ -132,24 +131,19 @@ class FlushClaims:
             checks.append(self._check_producers)
         self._check(log, "is noted as flushed", log.end_offset, *checks)
 
-    def _on_leader_step(self, partition: Partition, _: object) -> None:
-        state = partition.leader
-        assert state is not None, "only a leader makes such steps"
-        place = partition.topic_id, partition.name.partition, partition.leader_epoch
-        for follower in state.followers:
-            is_member = follower.broker_id in state.epoch_state.isr
-            if is_member or follower.end_offset < state.high_watermark:
-                self._backlogs[*place, follower.broker_id] = state.high_watermark
+    def _on_committed(self, partition: Partition, _state: object, end: Offset) -> None:
+        self.check_flushed(partition.log, "is committed", end)
 
-    def _on_joined(self, topic_id: TopicId, index: int, epoch: Epoch, follower: NodeId) -> None:
-        broker = self._world.brokers[follower]
-        image = self._world.controllers.image
-        if broker.uptime != image.brokers[follower].broker_epoch:
-            return  # The process that has caught up is gone, and perhaps its disk.
-        name = TopicPartition(image.topics.by_id[topic_id].name, index)
-        log = self._logs[broker.files, DATA / str(name)]
-        end = self._backlogs[topic_id, index, epoch, follower]
-        self._check(log, "joins the ISR with a backlog", end, self._check_records)
+    def _on_fetch(
+        self, _plan: object, _draft: object, _key: object, partition: Partition, _now_ms: int
+    ) -> None:
+        if (position := partition.fetch_position()) is not None:
+            self.check_flushed(partition.log, "is called copied", position.fetch_offset)
+
+    def check_flushed(self, log: Log, claim: str, end: Offset) -> None:
+        """Fail the run unless the records before `end` are on the disk."""
+        if log.flushed_offset < end:  # Reading it checks the disk.
+            self._check(log, claim, end, self._check_records)
 
     def _check(self, log: Log, claim: str, end: Offset, *checks: Check) -> None:
         """Report a failed check to the world, and not to the broker, which might handle it."""

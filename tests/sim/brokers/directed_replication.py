@@ -37,7 +37,7 @@ class _OnePartition(Mismatches, ABC):
         world.settings["replica_high_watermark_checkpoint_interval_ms"] = NEVER_MS
 
     def create_topics(self) -> None:
-        self._create_topic(TOPIC, BROKERS, configs={})
+        self._create_topic(TOPIC, BROKERS)
 
     @abstractmethod
     async def take_steps(self, leader: SimBroker, second: SimBroker, third: SimBroker) -> None:

@@ -141,24 +141,24 @@ class Faults(FaultProfile):
         """A process is killed, or its machine loses power."""
         victim = self.world.brokers[self._victim()]
         if victim.is_up:
-            victim.end(power_lost=self._loses_power(victim))
+            victim.end(power_lost=self._loses_power())
 
-    def _loses_power(self, victim: SimBroker) -> bool:
-        return self.world.rng.random() < 0.5 and self._may_lose(victim)
+    def _loses_power(self) -> bool:
+        return self.world.rng.random() < 0.5
 
     def _end_soon(self) -> None:
         """The same between two file operations, perhaps those of a shutdown."""
         rng = self.world.rng
         victim = self.world.brokers[self._victim()]
         if victim.is_up:
-            victim.end_after(rng.randrange(OPERATIONS_MAX), partial(self._loses_power, victim))
+            victim.end_after(rng.randrange(OPERATIONS_MAX), self._loses_power)
             if rng.random() < 0.3:
                 victim.stop()
 
     def _fail_start(self) -> None:
         for broker in self.world.brokers.values():
             if not broker.is_up:
-                broker.start_in_vain(partial(self._loses_power, broker))
+                broker.start_in_vain(self._loses_power)
 
     def _slow_down(self) -> None:
         """Some operations of one disk take seconds."""
@@ -349,9 +349,7 @@ class Disks(Faults):
     )
 
     def _lose_power(self) -> None:
-        victim = self.world.brokers[self._victim()]
-        if self._may_lose(victim):
-            victim.end(power_lost=True)
+        self.world.brokers[self._victim()].end(power_lost=True)
 
     def _kill(self) -> None:
         victim = self.world.brokers[self._victim()]
@@ -366,7 +364,7 @@ class Disks(Faults):
 
 
 class PowerCuts(Disks):
-    """One broker after the other fails, and the one that has lost records comes back first."""
+    """One broker after the other fails, and the one that has lost power comes back first."""
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario)
@@ -402,7 +400,7 @@ class PowerCuts(Disks):
             broker.start()
 
     def _lose_some(self, _first: SimBroker, second: SimBroker) -> None:
-        second.end(power_lost=self._may_lose(second))
+        second.end(power_lost=True)
 
 
 class OldDisks(PowerCuts):
@@ -612,8 +610,7 @@ class WrongYears(Disks):
 
 
 class Blackouts(RecordFaults):
-    """All machines lose power at the same time, repeatedly. All records are flushed, so none may be
-    lost."""
+    """All machines lose power at the same time, repeatedly."""
 
     KINDS = (
         *("all_end", "all_end", "end", "stop", "stop", "restart", "restart", "restart"),
@@ -640,9 +637,6 @@ class Blackouts(RecordFaults):
             await asyncio.sleep(0.01)
         if not self._is_healed:
             self._all_end()
-
-    def _loses_power(self, victim: SimBroker) -> bool:
-        return self.world.rng.random() < 0.5
 
     def _all_end(self) -> None:
         for broker in self.world.brokers.values():

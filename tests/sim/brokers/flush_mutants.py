@@ -1,8 +1,12 @@
 """Planted bugs that call something flushed which is not. `claims` finds them with no power cut."""
 
-from broker.replica import recovery_points
+from dataclasses import replace
+from typing import Any
+
+from broker.replica import leader, recovery_points
 from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
 from broker.replica.partition import Partition
+from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset
 from klamm.storage.epoch_checkpoint import EpochCheckpoint
 from klamm.storage.log import Log
@@ -10,6 +14,9 @@ from klamm.storage.segments import Segments
 from tests.sim.planting import Mutant
 
 _checkpoint = recovery_points._checkpoint
+_on_appended = leader.on_appended
+_on_flushed = leader.on_flushed
+_on_lease = Partition.on_lease
 
 
 async def _despite_appends(partition: Partition, log_directory: LogDirectory) -> Offset:
@@ -22,8 +29,24 @@ async def _despite_appends(partition: Partition, log_directory: LogDirectory) ->
     return durable
 
 
-def _all_of_a_member(self: Partition) -> Offset:
-    return self.log.end_offset if self.is_in_isr else self.log.flushed_offset
+def _all_counts_as_flushed(
+    state: leader.LeaderState, end_offset: Offset, *more: Any
+) -> leader.Step:
+    return _on_appended(replace(state, flushed_offset=end_offset), end_offset, *more)
+
+
+def _whatever_has_arrived(state: leader.LeaderState, _offset: Offset, *more: Any) -> leader.Step:
+    return _on_flushed(state, state.end_offset, *more)
+
+
+def _only_as_leader(self: Partition) -> bool:
+    return self.leader is not None and self.is_usable and not self.log.is_flushed
+
+
+def _acknowledging_all(self: Partition) -> None:
+    if not self.is_resigning:
+        self.copy_waits.complete_all(ErrorCode.NONE)
+    _on_lease(self)
 
 
 def _without_snapshot(log: Log, _: object) -> object:
@@ -38,10 +61,28 @@ MUTANTS = (
         "records",
     ),
     Mutant(
-        "a follower trusts its own metadata",
-        "after a pause it takes itself for in sync, and joins with its backlog in memory",
-        lambda: [(Partition, "flushed_offset", property(_all_of_a_member))],
-        "unaware follower",
+        "a leader skips its flush",
+        "records are committed once the followers have them, although the leader's are in memory",
+        lambda: [(leader, "on_appended", _all_counts_as_flushed)],
+        "records",
+    ),
+    Mutant(
+        "a follower skips its flush",
+        "a follower fetches again while the last records are only in memory",
+        lambda: [(Partition, "needs_flush", property(_only_as_leader))],
+        "records",
+    ),
+    Mutant(
+        "a flush covers later records",
+        "a leader commits the records that it has appended during its flush",
+        lambda: [(leader, "on_flushed", _whatever_has_arrived)],
+        "records",
+    ),
+    Mutant(
+        "acks=1 does not wait for its flush",
+        "a lease acknowledges all waiting writes, even those that are only in memory",
+        lambda: [(Partition, "on_lease", _acknowledging_all)],
+        "records",
     ),
     Mutant(
         "a flush leaves out the leader epochs",

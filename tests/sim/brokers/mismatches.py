@@ -3,8 +3,7 @@
 between. Any start may fail a few times first.
 
 In all of them, every record of a topic that nobody has deleted stays on some disk, leaders have the
-records that are owed to consumers, and replicas agree. These records are flushed, so a power
-failure loses none.
+records that are owed to consumers, and replicas agree.
 """
 
 import asyncio
@@ -31,7 +30,6 @@ FAILED_STARTS = 0.35
 FAILED_START_S = 0.6
 """The share of starts that fail, and when one is killed that has not failed by itself."""
 
-CONFIGS = {"flush.messages": "1"}
 ANOTHER_FORMAT = b"version: 7\n"
 
 
@@ -264,12 +262,12 @@ class Mismatches(Scenario):
         name: str,
         replicas: tuple[NodeId, ...],
         partitions: int = 1,
-        configs: Mapping[str, str] = CONFIGS,
+        configs: Mapping[str, str] | None = None,
     ) -> None:
         """Create a topic, after deleting the one that has its name."""
         if (former := self.world.controllers.image.topics.named(name)) is not None:
             self._delete_topic(former)
-        self.world.controllers.create_topic(name, partitions, configs, replicas)
+        self.world.controllers.create_topic(name, partitions, configs or {}, replicas)
 
     def _delete_topic(self, topic: TopicImage) -> None:
         self.world.controllers.delete_topic(topic.name)

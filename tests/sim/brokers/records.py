@@ -426,11 +426,3 @@ class EarlyRetries(Records):
         super().__init__(world)
         for producer in self.producers:
             producer.is_impatient = True
-
-
-class Durable(Records):
-    """The same with topics whose batches are flushed to the disk before they are acknowledged."""
-
-    topics: ClassVar[Mapping[str, Mapping[str, str]]] = {
-        name: {**configs, "flush.messages": "1"} for name, configs in Records.topics.items()
-    }

@@ -21,7 +21,6 @@ FORMER_MARK = b"42424242"
 SMALL = {"internal.segment.bytes": "200"}
 EXPIRING = {**SMALL, "retention.ms": "100"}
 COMPACTED = {**SMALL, "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01"}
-FLUSHED = {**SMALL, "flush.ms": "50"}
 
 
 class Recreations(Mismatches):
@@ -50,7 +49,7 @@ class Recreations(Mismatches):
 
     async def _recreate(self) -> None:
         rng = self.world.rng
-        configs = rng.choice((EXPIRING, EXPIRING, COMPACTED, COMPACTED, FLUSHED))
+        configs = rng.choice((EXPIRING, EXPIRING, COMPACTED, COMPACTED, SMALL))
         self._create_topic(TOPIC, BROKERS, PARTITIONS, configs)
         await self._until_in_sync()
         for number in range(rng.randint(1, 8)):

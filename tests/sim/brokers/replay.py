@@ -62,7 +62,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "errors": (records.Records, fault_profiles.DiskErrors),
     "leaders": (records.EarlyRetries, fault_profiles.Leaders),
     "successors": (records.Records, fault_profiles.Successors),
-    "blackouts": (records.Durable, fault_profiles.Blackouts),
+    "blackouts": (records.Records, fault_profiles.Blackouts),
     "wrong years": (records.Records, fault_profiles.WrongYears),
     "power failures": (power_failures.PowerFailures, power_failures.Outlets),
     "power after changes": (aftermaths.Changing, aftermaths.PowerAfterChanges),

@@ -4,9 +4,9 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
 
-from broker.replica import loss_verdict
-from broker.replica.context import ReplicaContext
+from broker.replica import fetcher, loss_verdict, manager
 from broker.replica.disk_watch import DiskWatch
+from broker.replica.flushing import Flusher
 from broker.replica.loss_verdict import Evidence, Leadership, LossVerdict, ReplicaStatus
 from broker.replica.partition import Partition
 from broker.replica.prefetch_pool import Lane, PrefetchPool
@@ -20,7 +20,6 @@ SICK = "sick disks"
 _load = PrefetchPool.load
 _is_due = loss_verdict._should_report
 _change_to = partition_leaders.change_to
-_report_loss = ReplicaContext.report_loss
 
 
 def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]:
@@ -45,13 +44,6 @@ def _in_the_same_epoch(partition: Any, update: partition_leaders.Update, *more: 
     return _change_to(partition, update._replace(bumps_epoch=False), *more)
 
 
-def _not_of_disks(
-    self: ReplicaContext, name: Any, topic_id: Any, evidence: Evidence, standing: ReplicaStatus
-) -> None:
-    if not evidence.has_disk_failed:
-        _report_loss(self, name, topic_id, evidence, standing)
-
-
 MUTANTS = (
     Mutant(
         "old records are read on the event loop",
@@ -74,13 +66,15 @@ MUTANTS = (
     Mutant(
         "a hanging disk goes unnoticed",
         "a broker whose reads never end keeps its partitions",
-        _patch(PrefetchPool, "is_hanging", lambda self: False),
+        _patch(PrefetchPool, "stalled_ms", 0),
         SICK,
     ),
     Mutant(
         "a busy disk counts as hanging",
         "a broker is fenced whenever loads are under way, although they make progress",
-        _patch(PrefetchPool, "is_hanging", lambda self: self._running_count > 0),
+        _patch(
+            PrefetchPool, "stalled_ms", property(lambda self: self._running_count * manager.HANG_MS)
+        ),
         SICK,
     ),
     Mutant(
@@ -102,9 +96,21 @@ MUTANTS = (
         SICK,
     ),
     Mutant(
-        "a disk is trusted after it has failed",
-        "a broker exits without reporting that its logs may lose their ends",
-        _patch(ReplicaContext, "report_loss", _not_of_disks),
+        "a hanging flush goes unnoticed",
+        "a broker whose fsyncs never end keeps its partitions",
+        _patch(Flusher, "stalled_ms", 0),
+        SICK,
+    ),
+    Mutant(
+        "a slow flush counts as hanging",
+        "a broker is fenced although each of its fsyncs returns within seconds",
+        _patch(manager, "HANG_MS", 1_000),
+        SICK,
+    ),
+    Mutant(
+        "a hanging log stalls the others",
+        "a follower fetches nothing from a leader until all its flushes have ended",
+        _patch(fetcher, "FLUSH_WAIT_MS", 60_000),
         SICK,
     ),
     Mutant(

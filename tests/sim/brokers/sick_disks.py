@@ -13,9 +13,10 @@ import asyncio
 import errno
 from functools import partial
 from itertools import count
+from math import inf
 from pathlib import Path
 
-from broker.replica import prefetch_pool
+from broker.replica.manager import HANG_MS
 from klamm.metadata.image import PartitionImage
 from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.storage.records import NewRecord
@@ -34,7 +35,9 @@ FAILOVER_S = 3.0
 """The longest write while a disk is slow or hangs, and after a failure."""
 SLOW_S = 4.0
 """The time for each read of a slow disk."""
-FENCED_S = prefetch_pool.HANG_MS / 1_000 + 2
+SLOW_SYNC_S = 2.0
+"""The time for each fsync of a slow disk."""
+FENCED_S = HANG_MS / 1_000 + 2
 
 
 class PatientWriter(Writer):
@@ -67,7 +70,7 @@ class PatientWriter(Writer):
 class SickDisks(Outages):
     KINDS = (
         *("slow_replay", "hang", "all_hang", "log_fails", "log_fails"),
-        *("disk_fails", "all_disks_fail"),
+        *("disk_fails", "all_disks_fail", "slow_syncs", "one_sync_hangs", "all_syncs_hang"),
     )
 
     def __init__(self, world: BrokersWorld) -> None:
@@ -76,13 +79,15 @@ class SickDisks(Outages):
         self.writers = list(self._writers)
         self._hanging: set[SimBroker] = set()  # For membership only.
         self._old_read_s = 0.0
-        self._may_be_lost: list[set[bytes]] = [set() for _ in BROKERS]
+        self._sync_s: dict[tuple[SimBroker, str], float] = {}
+        """How long a broker's fsyncs take in the directories whose names start with a prefix."""
         # Kafka's default, so that no write is rescued by a follower's timeout.
         world.settings["replica_lag_time_max_ms"] = "30000"
         world.settings["replica_high_watermark_checkpoint_interval_ms"] = "5000"
         world.settings["log_retention_check_interval_ms"] = "5000"
         for broker in world.brokers.values():
             broker.files.before_load = partial(self._wait_for_disk, broker)
+            broker.files.before_sync = partial(self._wait_for_sync, broker)
 
     def create_topics(self) -> None:
         self.world.controllers.create_topic(TOPIC, len(BROKERS), {"min.insync.replicas": "2"})
@@ -99,8 +104,20 @@ class SickDisks(Outages):
             threads.pause(0.1)
         threads.pause(self._old_read_s if path.parent.name.startswith(OLD) else 0.005)
 
+    def _wait_for_sync(self, broker: SimBroker, path: Path) -> None:
+        """Only threads wait. The few fsyncs on the event loop take no time."""
+        began_s = self.world.loop.time()
+        while not threads.is_on_event_loop() and any(
+            one is broker
+            and path.parent.name.startswith(prefix)
+            and self.world.loop.time() < began_s + duration_s
+            for (one, prefix), duration_s in self._sync_s.items()
+        ):
+            threads.pause(0.1)
+
     def _heal(self) -> None:
         super()._heal()
+        self._sync_s.clear()
         self._hanging.clear()
         self._old_read_s = 0.0
 
@@ -172,6 +189,52 @@ class SickDisks(Outages):
         await self._wait_for(replay.done)
         assert [broker.incarnation for broker in brokers] == processes, "a broker has exited"
 
+    async def _slow_syncs(self) -> None:
+        """Each fsync of a log takes seconds, and together they take longer than a hang."""
+        broker = self._any_broker()
+        self._sync_s[broker, TOPIC] = SLOW_SYNC_S
+        before = [len(writer.acked) for writer in self._writers]
+        for _ in range(round(2 * FENCED_S)):
+            await asyncio.sleep(0.5)
+            assert not self._is_fenced(broker), "a disk whose fsyncs return has fenced its broker"
+        for writer, acked_count in zip(self._writers, before, strict=True):
+            assert len(writer.acked) > acked_count, "a slow disk has stopped the writes"
+
+    async def _one_sync_hangs(self) -> None:
+        """Only the writes to that log wait, until the broker is fenced."""
+        broker = self._any_broker()
+        self._sync_s[broker, OLD] = inf
+        write = asyncio.create_task(
+            self.world.watched(self._write_old()), name="a write to the hanging log"
+        )
+        await asyncio.sleep(HANG_MS / 1_000 - 1)
+        self._check_writes(WRITE_S)
+        assert not self._is_fenced(broker), "it is fenced before its fsync counts as hanging"
+        await self._wait_for(lambda: self._is_fenced(broker), 3)
+        await asyncio.sleep(FAILOVER_S)
+        self._check_writes(FAILOVER_S)
+        self._heal()
+        await self._wait_for(write.done)
+
+    async def _write_old(self) -> None:
+        await Client(self.world).append(0, OLD, [NewRecord(b"late")])
+
+    async def _all_syncs_hang(self) -> None:
+        brokers = self.world.brokers.values()
+        processes = [broker.process for broker in brokers]
+        self._sync_s.update({(broker, ""): inf for broker in brokers})
+        await asyncio.sleep(self.world.rng.uniform(1, 2 * FENCED_S))
+        self._heal()
+        before = [len(writer.acked) for writer in self._writers]
+        await self._wait_for(
+            lambda: all(
+                len(writer.acked) > acked_count
+                for writer, acked_count in zip(self._writers, before, strict=True)
+            ),
+            10,
+        )
+        assert [broker.incarnation for broker in brokers] == processes, "a broker has exited"
+
     # Failed logs and disks.
 
     async def _log_fails(self) -> None:
@@ -201,20 +264,15 @@ class SickDisks(Outages):
         assert str(DATA) in broker.exit_reason, broker.exit_reason
         await asyncio.sleep(FAILOVER_S + 1)
         self._check_writes(FAILOVER_S)
-        assert broker.id not in self._old().elr, "it is eligible, although it may lose records"
         self._mount_again(broker)
 
     async def _all_disks_fail(self) -> None:
-        """As in a power failure, what no disk has flushed may be lost. One disk has it all."""
+        """As in a power failure, what is not flushed is lost, but nothing that is acknowledged."""
         brokers = list(self.world.brokers.values())
         self.world.rng.shuffle(brokers)
-        brokers[0].files.write_back()
-        flushed = [len(writer.acked) for writer in self._writers]
         for broker in brokers:
             self._fail(broker)
         await self._wait_for(lambda: not any(broker.is_up for broker in brokers), FAILOVER_S)
-        for writer, count_flushed in zip(self._writers, flushed, strict=True):
-            self._may_be_lost[writer.index].update(writer.acked[count_flushed:])
         for broker in reversed(brokers):
             self._mount_again(broker)
             broker.start()
@@ -233,6 +291,5 @@ class SickDisks(Outages):
 
     async def _check_at_end(self) -> None:
         for writer in self._writers:
-            owed = set(writer.acked) - self._may_be_lost[writer.index]
-            lost = owed - await self._stored(writer.index)
+            lost = set(writer.acked) - await self._stored(writer.index)
             assert not lost, f"lost: {sorted(lost)}"

@@ -87,6 +87,7 @@ class BrokersWorld:
         """Called when a broker's process ends, but its machine goes on."""
         self._not_begun: dict[Coroutine[Any, Any, None], None] = {}
         self.threads = Threads(loop)
+        self.flush_claims = FlushClaims(self)
         self.transaction_log = TransactionLog()
         self.process_numbers = count(1)
         self.controllers = SimulatedControllers(BROKERS)
@@ -149,7 +150,7 @@ class BrokersWorld:
         with (
             ExitStack() as at_end,
             self.threads.installed(),
-            FlushClaims(self).installed(),
+            self.flush_claims.installed(),
             self.transaction_log.installed(),
             self.leases.installed(),
             mock.patch.object(publications, "IMMEDIATE_STEPS_MAX", IMMEDIATE_STEPS_MAX),

@@ -32,6 +32,7 @@ from tests.unit.broker.api.worlds import (
     TWO,
     Delta,
     FakeSession,
+    InstantFlusher,
     Losses,
     Proposals,
     broker,
@@ -98,6 +99,7 @@ class Broker:
             losses=Losses(),
             session=FakeSession(broker(ME).broker_epoch),
         )
+        self.replicas._context.flusher = InstantFlusher(clock)
         self.groups = GroupCoordinator(self.config, self.replicas, AdvancedClock(clock))
         self.has_follower = True
         """Otherwise, too few replicas are in sync, and all writes are refused."""

@@ -21,7 +21,7 @@ from tests.sim.disk import SimFiles
 from tests.sim.loop import SimulatedLoop
 from tests.sim.partition.model import Settings
 from tests.sim.threads import Killed
-from tests.unit.broker.api.worlds import TOPIC, FakeSession, Losses, Proposals
+from tests.unit.broker.api.worlds import TOPIC, FakeSession, InstantFlusher, Losses, Proposals
 
 T = TypeVar("T")
 
@@ -119,6 +119,7 @@ class Node:
             session=FakeSession(Offset(self.broker_epoch)),
             boot_id=f"boot {self._boots}",
         )
+        self.manager._context.flusher = InstantFlusher(self._clock)
         self._loop.run(self.manager.load())
 
     def stop(self) -> None:

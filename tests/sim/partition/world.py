@@ -282,13 +282,6 @@ class World:
         self._node(broker).checkpoint()
 
     @step
-    def tick(self) -> None:
-        """Flush the logs for which `flush.ms` requires that."""
-        for node in self.cluster.replicas:
-            if node.replica is not None and node.partition.begins_flush(self.clock.monotonic_ms()):
-                node.partition.log.flush()
-
-    @step
     def keep_up(self, but: int | None = None) -> None:
         """Retention and compaction on all brokers but one, also on those that are away."""
         for node in self.cluster.nodes.values():
@@ -355,15 +348,10 @@ class World:
 
     @step
     def restart(self, broker: int, end: End, seed: int = 0, after: int | None = None) -> None:
-        """With `after`, the process ends during its upkeep, after so many operations on the disk.
-
-        The last member of the ISR flushes its log before a power failure, which might otherwise
-        lose committed records.
-        """
+        """With `after`, the process ends during its upkeep, after so many operations on the
+        disk."""
         cluster = self.cluster
         node = self._node(broker)
-        if end == "power" and cluster.image.isr == (broker,):
-            node.partition.log.flush()
         if after is not None and end != "stop":
             self._allow_upkeep(node)
             node.die_after(after)

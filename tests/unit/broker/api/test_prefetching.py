@@ -17,7 +17,7 @@ import pytest
 
 from broker.api import fetch, list_offsets
 from broker.api.context import ConnectionState
-from broker.replica import prefetch_pool
+from broker.replica.manager import HANG_MS
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
@@ -120,7 +120,7 @@ async def is_loading(replicas: Replicas) -> None:
     """Wait until a load is under way, which shows as a hang once enough time has passed."""
 
     def hangs() -> bool:
-        replicas.clock.now_ms += prefetch_pool.HANG_MS
+        replicas.clock.now_ms += HANG_MS
         return replicas.manager.is_disk_hanging()
 
     await wait_until(hangs)

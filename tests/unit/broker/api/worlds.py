@@ -1,19 +1,23 @@
 """A broker's replicas in a temporary directory. The test acts as the controller."""
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID
 
 from broker.api.context import ConnectionState, RequestContext
 from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
+from broker.replica.flushing import FlushedReplica, Flusher
 from broker.replica.isr import IsrChange, IsrResponse
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.replica.roles import TopicsDelta
+from klamm.common.errors import StorageError
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId
 from klamm.common.persistent_map import Map
 from klamm.config.broker import BrokerConfig
@@ -106,6 +110,18 @@ class FakeSession:
         self.times_ready += 1
 
 
+class InstantFlusher(Flusher):
+    """Flushes in the caller's thread, so that a test needs no event loop to commit a record."""
+
+    def add(self, replica: FlushedReplica) -> None:
+        try:
+            replica.log.flush()
+        except (OSError, StorageError) as error:
+            replica.on_flush_failed(error)
+        else:
+            replica.on_flush_ended()
+
+
 @dataclass
 class Delta:
     topics_changed: dict[TopicId, TopicImage] = field(default_factory=dict)
@@ -159,7 +175,20 @@ class Replicas:
             session=self.session,
             boot_id=boot_id,
         )
+        self.manager._context.flusher = InstantFlusher(self.clock)
         self.image = MetadataImage(brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}))
+
+    def hold_flushes(self) -> None:
+        """From now on, records stay in memory until the test calls `flush`."""
+        self.manager._context.flusher = Mock(holding=nullcontext, stalled_ms=0)
+
+    def flush(self) -> None:
+        for partition in self.manager:
+            InstantFlusher(self.clock).add(partition)
+
+    def flush_in_threads(self) -> None:
+        """From now on, flush as a real broker does."""
+        self.manager._context.flusher = Flusher(self.clock)
 
     def partition(self, index: int = 0, topic: str = TOPIC) -> Partition:
         """A partition of which the broker must have a replica."""

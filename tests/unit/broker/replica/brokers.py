@@ -209,6 +209,7 @@ def epoch_state(
         led_image(isr),
         me=ME,
         end_offset=Offset(end),
+        flushed_offset=Offset(end),
         high_watermark=Offset(high_watermark),
         min_insync=min_insync,
         lag_time_max_ms=LAG_MS,

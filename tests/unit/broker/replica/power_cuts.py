@@ -60,14 +60,14 @@ class Broker:
         self.replicas.publish(image, configs=SMALL_SEGMENTS | (configs or {}))
 
     def produce(self, count: int, keys: int = 1_000) -> None:
+        """Append batches, and commit them all with one flush."""
+        self.replicas.hold_flushes()
         for _ in range(count):
             self._count += 1
             key = b"%d" % (self._count % keys)
             self._written[key] = self._count
             self.partition.append_as_leader(batch_of(key, self._count), requires_min_isr=False)
-
-    def flush(self) -> None:
-        self.partition.log.flush()
+        self.replicas.flush()
         self.promises.flushed = self._written.copy()
 
     async def checkpoint(self) -> None:

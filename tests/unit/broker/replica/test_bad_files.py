@@ -11,6 +11,7 @@ from broker.replica.disk.last_use import BROKER_EPOCH
 from broker.replica.disk.log_directory import FLUSHED_LOGS, PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.disk.strays import HISTORY_ID
 from klamm.common.errors import StartError
+from klamm.common.ids import Offset
 from klamm.storage import checkpoint
 from klamm.storage.checkpoint import CHECKPOINT_BYTES_MAX, CLEAN_SHUTDOWN
 from klamm.storage.checksummed_text import add_checksum
@@ -56,7 +57,7 @@ async def test_the_limit_for_a_producer_snapshot_grows_with_its_log(
     (stopped.directory / FLUSHED_LOGS).unlink()
     again = await started(stopped)
     again.publish(partition_image(leader_epoch=2))
-    assert again.partition().log.snapshot_end == 1
+    assert again.partition().log.has_snapshot_up_to(Offset(1))
 
 
 @pytest.mark.parametrize(

@@ -167,20 +167,6 @@ class TestLosses:
             assert after.losses.reported == [(0, None, True)]
             assert after.partition().log.end_offset == after.partition().high_watermark == 2
 
-    @pytest.mark.parametrize("clean", [True, False])
-    async def test_unsynced_records_may_be_lost_when_the_machine_restarts(
-        self, tmp_path: Path, clean: bool
-    ) -> None:
-        """But not if the broker had been stopped before."""
-        before = Replicas(tmp_path, boot_id="monday")
-        await self.broker_with(before, b"1")
-        if clean:
-            await before.manager.stop()
-        after = Replicas(tmp_path, boot_id="tuesday")
-        await after.manager.load()
-        after.publish(partition_image(leader=NO_NODE))
-        assert after.losses.reported == ([] if clean else [(0, None, True)])
-
 
 class TestDamage:
     """A byte in the second of three batches has changed since the log was opened."""

@@ -16,19 +16,10 @@ from tests.sim.loop import SimulatedLoop
 DATA = Path("/data")
 
 
-def watch_for_a_minute(
-    files: SimFiles, *, reaches_controllers: bool = True, is_registered: bool = True
-) -> str:
+def watch_for_a_minute(files: SimFiles) -> str:
     """The message with which the broker exits; empty if it does not."""
     abandoned = asyncio.Event()
-
-    def abandon() -> bool:
-        abandoned.set()
-        return is_registered
-
-    watch = DiskWatch(
-        files, DATA, abandon=abandon, are_reports_received=lambda: reaches_controllers
-    )
+    watch = DiskWatch(files, DATA, abandon=abandoned.set)
 
     async def run() -> str:
         try:
@@ -51,18 +42,6 @@ def test_the_message_names_the_directory_and_the_error(code: int, text: str) -> 
     files = SimFiles()
     files.fail_whole(code)
     assert f"the disk of /data has failed: {text}. Repair" in watch_for_a_minute(files)
-
-
-def test_a_broker_that_reaches_no_controller_exits_too_and_asks_for_a_reboot() -> None:
-    files = SimFiles()
-    files.fail_whole(errno.EIO)
-    assert "reboot the machine" in watch_for_a_minute(files, reaches_controllers=False)
-
-
-def test_a_broker_that_is_not_registered_has_reported_nothing_and_asks_for_a_reboot() -> None:
-    files = SimFiles()
-    files.fail_whole(errno.EIO)
-    assert "reboot the machine" in watch_for_a_minute(files, is_registered=False)
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE])

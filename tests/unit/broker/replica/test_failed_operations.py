@@ -71,9 +71,11 @@ class Broker:
         await self.replicas.manager.load()
         self.replicas.publish(self.image, topic_id=self.topic_id, configs=CONFIGS)
 
-    async def fill(self) -> None:
-        """Write `TRANSACTIONS`, and commit them."""
+    async def fill(self, *, is_flushed: bool = True) -> None:
+        """Write `TRANSACTIONS`, and commit them if they are to be flushed."""
         await self.start()
+        if not is_flushed:
+            self.replicas.hold_flushes()
         partition = self.partition
         for number, outcome in enumerate(TRANSACTIONS):
             producer_id = number % 2
@@ -492,7 +494,7 @@ async def test_what_a_failed_fsync_has_dropped_is_written_after_a_restart(
 ) -> None:
     """The kernel keeps those pages in its cache, and takes them for written."""
     broker = Broker()
-    await broker.fill()
+    await broker.fill(is_flushed=False)
     broker.files.fail("sync", path=name, once=False)
     try:
         broker.partition.log.checkpoint()
@@ -530,16 +532,16 @@ async def test_a_start_writes_again_only_what_follows_the_recovery_point() -> No
     assert [change for inode in segments for change in inode.changes] == [(ANY, bytes(unflushed))]
 
 
-@pytest.mark.parametrize("is_default", [False, True])
-async def test_flush_messages_applies_to_the_records_of_a_killed_process(is_default: bool) -> None:
+async def test_the_records_of_a_killed_process_are_flushed_before_they_count() -> None:
     broker = Broker()
-    await broker.fill()
+    await broker.fill(is_flushed=False)
     broker.files.kill()
-    keys = {"log_flush_interval_messages": "1"} if is_default else {}
-    replicas = Replicas(DATA, "boot-0", broker.files, **keys)
+    replicas = Replicas(DATA, "boot-0", broker.files)
     await replicas.manager.load()
-    replicas.publish(partition_image(leader=TWO, leader_epoch=2), configs={"flush.messages": "1"})
-    assert replicas.partition().log.end_offset == 2 * len(TRANSACTIONS)
-    assert replicas.partition().log.is_flushed == is_default
-    replicas.partition().flush_fetched()
+    replicas.hold_flushes()
+    replicas.publish(partition_image(replicas=(ME,), leader_epoch=2))
+    assert replicas.partition().needs_flush
+    assert replicas.partition().high_watermark == 0
+    replicas.flush()
+    assert replicas.partition().high_watermark == 2 * len(TRANSACTIONS)
     assert replicas.partition().log.is_flushed

@@ -76,8 +76,7 @@ def partition(index: int) -> Any:
         topic_id=TopicId(UUID(int=7)),
         log_start_offset=Offset(0),
         fetch_position=lambda: position,
-        flush_fetched=lambda: ErrorCode.NONE,
-        flushed_offset=Offset(0),
+        needs_flush=False,
         is_in_isr=True,
     )
 

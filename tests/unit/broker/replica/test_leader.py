@@ -26,7 +26,9 @@ from tests.unit.broker.replica.brokers import ACTIVE, LAG_MS, NOW_MS, epoch_stat
 
 
 def append(state: LeaderState, end: int, now_ms: int = NOW_MS) -> LeaderState:
-    return leader.on_appended(state, Offset(end), now_ms, ACTIVE)[0]
+    """Append records, and flush them."""
+    state, _ = leader.on_appended(state, Offset(end), now_ms, ACTIVE)
+    return leader.on_flushed(state, Offset(end), now_ms, ACTIVE)[0]
 
 
 def fetch(
@@ -87,10 +89,26 @@ def test_the_high_watermark_depends_on_the_isr(
     assert state.high_watermark == expected
 
 
-def test_a_leader_without_followers_commits_at_once() -> None:
+def test_a_leader_without_followers_commits_what_it_has_flushed() -> None:
     state = epoch_state((1,), end=0, high_watermark=0, min_insync=1)
     state, effects = leader.on_appended(state, Offset(5), NOW_MS, ACTIVE)
-    assert effects == (AdvanceHighWatermark(Offset(5)),)
+    assert effects == ()
+    state, effects = leader.on_flushed(state, Offset(3), NOW_MS, ACTIVE)
+    assert effects == (AdvanceHighWatermark(Offset(3)),)
+
+
+@pytest.mark.parametrize(
+    ("flushed", "two", "three", "expected"),
+    [(10, 20, 20, 10), (15, 20, 20, 15), (20, 20, 12, 12), (20, 20, 20, 20)],
+)
+def test_records_are_committed_once_the_slowest_disk_has_them(
+    flushed: int, two: int, three: int, expected: int
+) -> None:
+    state, _ = leader.on_appended(epoch_state(), Offset(20), NOW_MS, ACTIVE)
+    state, _ = fetch(state, TWO, two)
+    state, _ = fetch(state, THREE, three)
+    state, _ = leader.on_flushed(state, Offset(flushed), NOW_MS, ACTIVE)
+    assert state.high_watermark == leader.copied_offset(state) == expected
 
 
 def test_a_new_leader_epoch_forgets_the_followers_offsets() -> None:
@@ -103,6 +121,7 @@ def test_a_new_leader_epoch_forgets_the_followers_offsets() -> None:
         led_image((1, 2, 3), leader_epoch=5),
         me=ME,
         end_offset=Offset(25),
+        flushed_offset=Offset(25),
         high_watermark=state.high_watermark,
         min_insync=2,
         lag_time_max_ms=LAG_MS,
@@ -355,6 +374,7 @@ def test_writes_wait_for_a_follower_that_was_caught_up_unless_it_is_throttled_or
     state, _ = leader.on_metadata(state, led_image((1, 2), partition_epoch=8), 2, NOW_MS, {ME: 11})
     active = ACTIVE | {THREE: broker_epoch}
     state, _ = leader.on_appended(state, Offset(20), NOW_MS, active)
+    state, _ = leader.on_flushed(state, Offset(20), NOW_MS, active)
     state, _ = fetch(state, TWO, 20, active={ME: 11, TWO: 12})
     event = FollowerFetch(
         broker_id=THREE,
@@ -365,6 +385,7 @@ def test_writes_wait_for_a_follower_that_was_caught_up_unless_it_is_throttled_or
     state, _ = leader.on_follower_fetched(state, event, NOW_MS, active)
     assert leader.waits_for(state, THREE, NOW_MS, active) is is_awaited
     state, _ = leader.on_appended(state, Offset(30), NOW_MS, active)
+    state, _ = leader.on_flushed(state, Offset(30), NOW_MS, active)
     state, _ = fetch(state, TWO, 30, active=active)
     assert state.high_watermark == (20 if is_awaited else 30)
 

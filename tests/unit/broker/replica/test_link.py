@@ -170,15 +170,15 @@ async def test_replication_continues_after_the_leader_was_down(tmp_path: Path) -
 
 
 async def test_a_follower_does_not_acknowledge_what_it_cannot_flush(tmp_path: Path) -> None:
-    """With `flush.messages`. A fetch acknowledges all records before its offset."""
+    """A fetch acknowledges all records before its offset."""
     files = SimFiles()
     one = Replicas(tmp_path)
     files.make_directory(tmp_path)
     two = Replicas(tmp_path, files=files, node_id="2")
     two.session.broker_epoch = EPOCHS[TWO]
     for replicas in (one, two):
-        image = partition_image(leader=ME, replicas=(ME, TWO))
-        replicas.publish(image, configs={"flush.messages": "1"})
+        replicas.publish(partition_image(leader=ME, replicas=(ME, TWO)))
+    two.flush_in_threads()
     one.partition().append_as_leader(batch(b"precious"), requires_min_isr=True)
     copy = two.partition()
     files.fail("sync_directory", errno.EMFILE, once=False)
@@ -197,6 +197,7 @@ async def test_a_follower_does_not_acknowledge_what_it_cannot_flush(tmp_path: Pa
         running = asyncio.create_task(fetcher.run())
         try:
             await wait_until(lambda: two.manager.shortage_message(TOO_MANY_OPEN_FILES))
+            assert one.partition().high_watermark == 0
             files.heal()
             await wait_until(lambda: one.partition().high_watermark == 1)
             assert any(b"precious" in data for data in files.durable().values())

@@ -48,6 +48,7 @@ TABLE = [
     (6, EMPTY._replace(is_disk_new=True), DAMAGED),
     (7, NO_DIRECTORY._replace(saved=SAVED, is_flushed_log_missing=True), DAMAGED),
     (8, SHORT, LOST),
+    (8, SHORT._replace(may_lack_writes=True, has_flushed_first=True), LOST),
     (8, NO_DIRECTORY._replace(saved=SAVED), LOST),
     (9, NO_DIRECTORY, PERHAPS_LOST),
     (
@@ -58,6 +59,7 @@ TABLE = [
     (10, WHOLE._replace(saved=SAVED._replace(is_marked_perhaps_lost=True)), PERHAPS_LOST),
     (11, WHOLE._replace(may_lack_writes=True), PERHAPS_LOST),
     (12, WHOLE, COMPLETE),
+    (12, WHOLE._replace(may_lack_writes=True, has_flushed_first=True), COMPLETE),
     (12, WHOLE._replace(state=State.SUSPENDED, saved=None), COMPLETE),
     (12, WHOLE._replace(saved=None, is_disk_new=True), COMPLETE),  # Only the checkpoint is gone.
     (12, EMPTY._replace(is_disk_new=True, is_loss_accepted=True), COMPLETE),
@@ -117,7 +119,7 @@ def test_a_power_failure_explains_only_the_loss_of_unflushed_records(
     number: int, evidence: Evidence, verdict: LossVerdict
 ) -> None:
     _, is_explained = DOCUMENTED[number]
-    if number == 12:  # It becomes row 11.
+    if number == 12 and not evidence.has_flushed_first:  # It becomes row 11.
         verdict = PERHAPS_LOST
         is_explained = True
     after_failure = evidence._replace(has_lost_power=True, may_lack_writes=True)
@@ -142,13 +144,6 @@ def test_a_power_failure_is_reported_with_the_brokers_that_were_active(
     after_failure = evidence._replace(has_lost_power=True, may_lack_writes=True)
     report = report_for(after_failure, IN_SYNC._replace(previously_active=active))
     assert report == LossReport(perhaps, active)
-
-
-@pytest.mark.parametrize("name", STANDINGS)
-def test_a_failed_disk_is_always_reported_like_a_power_failure(name: str) -> None:
-    active = (NodeId(1), NodeId(3))
-    standing = STANDINGS[name]._replace(previously_active=active)
-    assert report_for(IN_USE._replace(has_disk_failed=True), standing) == LossReport(True, active)
 
 
 @pytest.mark.parametrize(("number", "evidence", "verdict"), ROWS[-8:])

@@ -268,50 +268,7 @@ class TestReplication:
             append(one, b"a", b"b")
             two.publish(image)
             await wait_until(lambda: one.proposals.asked)
-            assert two.partition().flushed_offset == 2
-
-    @pytest.mark.parametrize("missed", [0, 1])
-    async def test_a_follower_that_takes_itself_for_in_sync_does_not_join_without_a_flush(
-        self, tmp_path: Path, missed: int
-    ) -> None:
-        """After a pause, the records may reach a follower before the metadata do."""
-        async with two_brokers(tmp_path) as (one, two):
-            lead((one, two), ME, 1)
-            append(one, b"a")
-            await wait_until(lambda: one.partition().high_watermark == 1)
-            image = partition_image(replicas=(ME, TWO), isr=(ME,), partition_epoch=2)
-            one.publish(image)
-            for _ in range(missed):
-                append(one, b"b")
-            await wait_until(lambda: one.partition().replicated_offset == 1 + missed)
-            assert not one.proposals.asked
-            assert two.partition().flushed_offset == 0, "members of the ISR do not flush"
-            two.publish(image)
-            await wait_until(lambda: one.proposals.asked)
-            assert two.partition().flushed_offset == 1 + missed
-
-    async def test_a_replica_flushes_if_an_unclean_election_is_the_first_that_it_hears(
-        self, tmp_path: Path
-    ) -> None:
-        async with two_brokers(tmp_path) as (one, two):
-            lead((one, two), ME, 1)
-            append(one, b"a")
-            await wait_until(lambda: one.partition().high_watermark == 1)
-            image = partition_image(leader=TWO, leader_epoch=3, isr=(TWO,))
-            two.publish(image._replace(unclean_epoch=image.leader_epoch))
-            await wait_until(lambda: two.partition().log.is_flushed)
-
-    async def test_a_replica_that_is_elected_from_outside_the_isr_flushes_its_backlog(
-        self, tmp_path: Path
-    ) -> None:
-        async with two_brokers(tmp_path) as (one, two):
-            lead((one, two), ME, 1)
-            append(one, b"a")
-            await wait_until(lambda: one.partition().high_watermark == 1)
-            two.publish(partition_image(leader=NO_NODE, leader_epoch=2, isr=()))
-            assert not two.partition().log.is_flushed
-            two.publish(partition_image(leader=TWO, leader_epoch=3, isr=(TWO,)))
-            await wait_until(lambda: two.partition().log.is_flushed)
+            assert two.partition().log.flushed_offset == 2
 
     async def test_a_truncation_lowers_the_saved_high_watermark(self, tmp_path: Path) -> None:
         """Otherwise a kill before the next checkpoint would look like a loss of records."""

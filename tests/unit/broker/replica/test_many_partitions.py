@@ -129,13 +129,11 @@ def test_all_data_survives_a_power_cut_after_a_clean_shutdown() -> None:
 
 
 def test_flushed_records_of_a_new_partition_survive_a_power_cut() -> None:
-    """`flush.messages=1` guarantees this."""
     for seed in range(20):
         files = SimFiles()
         files.make_directory(ROOT)
         storage = LogDirectory(files, ROOT, SystemClock())
-        config = TopicConfig.effective({"flush.messages": "1"})
-        made = storage.create(TopicPartition("orders", 0), TOPIC_ID, config)
+        made = storage.create(TopicPartition("orders", 0), TOPIC_ID, CONFIG)
         made.log.append(bytes(batch(b"kept")))
         made.log.flush()
         files.crash(Random(seed))

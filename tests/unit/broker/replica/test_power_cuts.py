@@ -47,7 +47,6 @@ async def create_a_topic(broker: Broker) -> None:
     broker.record_moments()
     broker.lead()
     broker.produce(5)
-    broker.flush()
     broker.produce(2)
     await broker.checkpoint()
 
@@ -60,10 +59,9 @@ async def roll_segments_in_two_epochs(broker: Broker) -> None:
     broker.produce(6)
     broker.lead(epoch=2)
     broker.produce(6)
-    broker.flush()
 
 
-async def compact_unflushed_records(broker: Broker) -> None:
+async def compact_records_after_the_recovery_point(broker: Broker) -> None:
     broker.lead(configs=COMPACTED)
     broker.produce(8, keys=8)
     await broker.checkpoint()
@@ -106,7 +104,6 @@ async def truncate_deleted_records(broker: Broker) -> None:
     broker.follow_after_unclean_election(ErrorCode.NONE, 5)
     broker.lead(epoch=3)
     broker.produce(2)
-    broker.flush()
 
 
 async def start_again_at_the_leaders_start(broker: Broker) -> None:
@@ -127,7 +124,7 @@ async def delete_unflushed_records(broker: Broker) -> None:
     expired = broker.partition.expire()
     assert len(expired) == 2
     await broker.replicas.manager.save_log_starts()
-    broker.flush()
+    broker.partition.log.flush()
     expiry._remove_segments(broker.partition, expired)
     broker.partition.retention.on_removed()
     await broker.replicas.manager.save_log_starts()
@@ -159,7 +156,6 @@ async def flush_short_tails(broker: Broker) -> None:
 async def shut_down(broker: Broker) -> None:
     broker.lead()
     broker.produce(3)
-    broker.flush()
     broker.produce(5)
     broker.record_moments()
     await broker.replicas.manager.stop()
@@ -171,7 +167,7 @@ async def shut_down(broker: Broker) -> None:
     [
         create_a_topic,
         roll_segments_in_two_epochs,
-        compact_unflushed_records,
+        compact_records_after_the_recovery_point,
         truncate_flushed_records,
         truncate_during_a_checkpoint,
         truncate_deleted_records,

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from broker.api.list_offsets import read_log
-from broker.replica import expiry, maintenance, recovery_points, verification
+from broker.replica import expiry, recovery_points, verification
 from broker.replica.context import SHORTAGE_MS, PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.checkpoints import offsets_of
@@ -76,6 +76,7 @@ async def test_a_broker_with_a_full_disk_syncs_its_logs_when_it_stops(
     replicas: Replicas, files: SimFiles, code: int
 ) -> None:
     """Once, it ended with an error before that."""
+    replicas.hold_flushes()
     replicas.publish(partition_image(replicas=(ME,)))
     replicas.partition().append_as_leader(batch(b"first"), requires_min_isr=False)
     running = asyncio.create_task(replicas.manager.run())
@@ -139,31 +140,20 @@ def test_a_new_partition_is_created_when_there_is_space(
     assert {path.name for path in directories} == {"orders-0", "orders-1"}
 
 
-def test_records_that_cannot_be_flushed_are_not_acknowledged(
+async def test_records_that_cannot_be_flushed_are_committed_by_a_later_flush(
     replicas: Replicas, files: SimFiles
 ) -> None:
-    """With `flush.messages`. The next successful flush makes both records durable."""
-    replicas.publish(partition_image(replicas=(ME,)), configs={"flush.messages": "1"})
-    leads = replicas.partition()
-    files.fail("sync_directory", errno.EMFILE, once=False)
-    refused(leads)
-    files.heal()
-    assert leads.append_as_leader(batch(b"second"), requires_min_isr=False).base_offset == 1
-    assert leads.log.flushed_offset == 2
-
-
-def test_a_duplicate_is_not_acknowledged_before_it_is_flushed(
-    replicas: Replicas, files: SimFiles
-) -> None:
-    """With `flush.messages`. The producer repeats a batch that is in the log, but was refused."""
-    replicas.publish(partition_image(replicas=(ME,)), configs={"flush.messages": "1"})
+    """The producer repeats its batch meanwhile, and has to wait for the same flush."""
+    replicas.flush_in_threads()
+    replicas.publish(partition_image(replicas=(ME,)))
     producer = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0}
     files.fail("sync_directory", errno.EMFILE, once=False)
-    for _ in range(2):
-        with pytest.raises(ApiError, match="too many open files"):
-            append(replicas, b"precious", **producer)
-    files.heal()
     append(replicas, b"precious", **producer)
+    await wait_until(lambda: replicas.manager.shortage_message(TOO_MANY_OPEN_FILES))
+    append(replicas, b"precious", **producer)
+    assert replicas.partition().high_watermark == 0
+    files.heal()
+    await wait_until(lambda: replicas.partition().high_watermark == 1)
     assert sum(data.count(b"precious") for data in files.durable().values()) == 1
 
 
@@ -200,23 +190,6 @@ async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
             None,
             recovery_point,
         )
-
-
-async def test_a_failed_flush_in_the_background_is_repeated(
-    replicas: Replicas, files: SimFiles
-) -> None:
-    """With `flush.ms`."""
-    replicas.publish(partition_image(replicas=(ME,)), configs={"flush.ms": "10"})
-    leads = replicas.partition()
-    leads.append_as_leader(batch(b"first"), requires_min_isr=False)
-    now_ms = replicas.clock.monotonic_ms() + 10
-    assert leads.begins_flush(now_ms)
-    files.fail("sync_directory", errno.EMFILE, once=False)
-    await maintenance.flush(leads)
-    files.heal()
-    assert leads.offline_reason is None
-    assert leads.begins_flush(now_ms)
-    assert not leads.begins_flush(now_ms)
 
 
 async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(

@@ -52,6 +52,7 @@ async def with_records(count: int, configs: dict[str, str] | None = None) -> Bro
 
 async def test_the_fsyncs_of_a_flush(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path)
+    replicas.hold_flushes()
     replicas.publish(partition_image(isr=(ME,)))
     counts = []
     for sequence in range(SAVE_INTERVAL_RECORDS + 1):

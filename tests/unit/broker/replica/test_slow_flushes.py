@@ -10,8 +10,7 @@ from unittest import mock
 
 import pytest
 
-from broker.replica import expiry
-from broker.replica.flushing import flush_in_thread
+from broker.replica import expiry, flushing
 from klamm.common.errors import NoSpaceError
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.log import Log, LogConfig
@@ -29,18 +28,19 @@ async def slow_flush(log: Log, files: SimFiles) -> AsyncIterator[None]:
     may_end = threading.Event()
 
     def stall() -> None:
-        if threading.current_thread().name.startswith("fsync"):
+        if threading.current_thread().name.startswith("flush"):
             has_begun.set()
             assert may_end.wait(DEADLINE_S), "the event loop has waited for the flush"
 
     files.before_operation = stall
-    flush = asyncio.create_task(flush_in_thread(log, lambda _: None))
+    flush = asyncio.get_running_loop().run_in_executor(flushing._THREADS, log.flush)
     await wait_until(has_begun.is_set)
     try:
         yield
     finally:
         may_end.set()
-        await flush
+        await asyncio.wait([flush])
+        assert flush.exception() is None or log.is_closed
 
 
 async def expire(world: CompactedPartition) -> None:
@@ -60,6 +60,8 @@ async def test_retention_and_compaction_await_a_flush(
 ) -> None:
     world = CompactedPartition(tmp_path)
     world.produce(Random(1), 40)
+    world.replicas.hold_flushes()
+    world.produce(Random(2), 1)
     log = world.partition.log
     size_bytes = log.size_bytes
     async with slow_flush(log, world.files):
@@ -73,6 +75,7 @@ async def test_retention_and_compaction_await_a_flush(
 
 async def test_a_topic_is_deleted_during_a_flush(tmp_path: Path) -> None:
     world = CompactedPartition(tmp_path)
+    world.replicas.hold_flushes()
     world.produce(Random(1), 5)
     log = world.partition.log
     async with slow_flush(log, world.files):
