@@ -12,6 +12,7 @@ All methods may raise OSError. A failed `append` may have written a part of the 
 """
 
 import errno
+import fcntl
 import os
 import tempfile
 import threading
@@ -32,6 +33,27 @@ which can block them for a long time if no name server responds."""
 
 REWRITE_BYTES = 1024 * 1024
 """Bytes that `rewrite` holds in memory at a time."""
+
+FULL_FSYNC_UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
+"""The errors with which macOS's file systems reject F_FULLFSYNC. Apple does not document them.
+Other projects have seen ENOTSUP from SMB, ENOTTY from exFAT, and EINVAL from FUSE."""
+
+
+def _sync(fd: int) -> None:
+    """Flush a file or a directory to the disk, and through the drive's own cache.
+
+    On macOS, fsync leaves the data in that cache, so F_FULLFSYNC is used where it is supported.
+    Any other error is raised, because an fsync after a failed flush could report success for pages
+    that the kernel has dropped.
+    """
+    if (full_fsync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+        try:
+            fcntl.fcntl(fd, full_fsync)
+            return
+        except OSError as error:
+            if error.errno not in FULL_FSYNC_UNSUPPORTED:
+                raise
+    os.fsync(fd)
 
 
 @contextmanager
@@ -363,7 +385,7 @@ class SystemFile:
 
     def sync(self) -> None:
         descriptor = self._open_descriptor  # Another thread may close the file meanwhile.
-        os.fsync(descriptor.number)
+        _sync(descriptor.number)
 
     def fileno(self) -> int:
         return self._fd
@@ -424,7 +446,7 @@ class SystemFiles:
     def sync_directory(self, path: Path) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(fd)
+            _sync(fd)
         finally:
             os.close(fd)
 
