@@ -46,7 +46,7 @@ These modules support the benchmarks:
     counted_broker.py   a broker that counts its function calls
 
 The benchmarks import helpers from `tests`, but `tests` must not import them. So the unit tests of
-their code are here, in `test_comparison.py` and `test_provenance.py`.
+their code are here, in the files `test_*.py`.
 """
 
 import os

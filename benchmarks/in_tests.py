@@ -7,7 +7,7 @@ memory      of all nodes together, where shared pages are counted proportionally
 ten tests   each creates a topic, writes ten records, and reads them with a new group
 
 Apache Kafka is started directly with the module's options, so the time for an image and a container
-is not included.
+is not included. Klamm's cluster has no `directory`, like the fixture's, so its nodes skip fsync.
 """
 
 import sys
@@ -87,11 +87,8 @@ def memory_mb(pids: list[int]) -> float:
 
 @contextmanager
 def klamm(nodes: int) -> Iterator[tuple[str, list[int]]]:
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        Cluster(controllers=nodes, brokers=nodes, directory=Path(directory)) as cluster,
-    ):
-        pids = [node.pid for node in cluster_file.read(Path(directory)).nodes]
+    with Cluster(controllers=nodes, brokers=nodes) as cluster:
+        pids = [node.pid for node in cluster_file.read(cluster.layout.directory).nodes]
         yield cluster.bootstrap_servers, [pid for pid in pids if pid is not None]
 
 
@@ -135,7 +132,10 @@ def main() -> int:
         for results in columns:
             with results.part("a new cluster"):
                 measure(clusters[results.system](), results)
-    note = "Klamm's first start is slower, because it also starts the process that forks nodes."
+    note = (
+        "Klamm's first start is slower, because it also starts the process that forks nodes. "
+        "Its nodes skip fsync, as the fixture's do."
+    )
     return command.report(Table("", (START, TESTS, MEMORY), columns, note))
 
 

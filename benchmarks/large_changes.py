@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from benchmarks.results import Results, Row, Table, Unit
@@ -41,7 +42,11 @@ def measure(*, is_small: bool) -> Table:
     """Make each change, and note the broker's longest step up to then."""
     changes = list(_changes(2 if is_small else 1_000))
     results = Results("Klamm")
-    with results.part("large changes"), Cluster(brokers=2, config=CONFIG) as cluster:
+    with (
+        results.part("large changes"),
+        TemporaryDirectory() as directory,  # Without one, the nodes would skip fsync.
+        Cluster(brokers=2, config=CONFIG, directory=directory) as cluster,
+    ):
         for change in changes:
             asyncio.run(_make(cluster, change))
             step_s = longest_step_at_s(cluster.layout.brokers[0].http_port)

@@ -7,6 +7,7 @@ without. The client is librdkafka.
 """
 
 import sys
+from tempfile import TemporaryDirectory
 
 from benchmarks import command, records
 from benchmarks.results import Results, Row, Table, Unit
@@ -36,8 +37,9 @@ def main() -> int:
     results = Results("Klamm")
     with (
         results.part("TLS and ACLs"),
-        Cluster(brokers=1, controllers=1) as plain_cluster,
-        Cluster(brokers=1, controllers=1, secure=True) as secure_cluster,
+        TemporaryDirectory() as directory,  # Without one, the nodes would skip fsync.
+        Cluster(directory=f"{directory}/plain") as plain_cluster,
+        Cluster(directory=f"{directory}/secure", secure=True) as secure_cluster,
     ):
         for _ in command.rounds(options.small):
             plain = one_round(plain_cluster, options.small)

@@ -32,6 +32,7 @@ from klamm.config import security
 from klamm.config.load import Arguments, parse_arguments
 from klamm.config.settings import Settings
 from klamm.net import descriptors
+from klamm.storage import files
 from klamm.telemetry import logs
 
 STDIN = 0
@@ -88,6 +89,8 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
             _log.warning("some configuration keys have no effect", keys=", ".join(ignored))
         for sentence in security.warnings(config.settings):
             _log.warning(sentence)
+        if files.skips_fsync():
+            _log.info("skipping fsync, because this test cluster's directory is temporary")
         with asyncio.Runner(loop_factory=event_loop.new_event_loop) as runner:
             runner.run(_serve_until_stopped(config, serve, arguments))
     except StartError as error:

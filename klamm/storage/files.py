@@ -38,6 +38,20 @@ FULL_FSYNC_UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 """The errors with which macOS's file systems reject F_FULLFSYNC. Apple does not document them.
 Other projects have seen ENOTSUP from SMB, ENOTTY from exFAT, and EINVAL from FUSE."""
 
+_skips_fsync = False
+
+
+def skip_fsync() -> None:
+    """Omit the system call from all further syncs of this process. Only `klamm.run_node` calls
+    this, for a node whose data nobody can open after a power failure."""
+    global _skips_fsync
+    _skips_fsync = True
+
+
+def skips_fsync() -> bool:
+    """Whether `skip_fsync` was called."""
+    return _skips_fsync
+
 
 def _sync(fd: int) -> None:
     """Flush a file or a directory to the disk, and through the drive's own cache.
@@ -46,6 +60,8 @@ def _sync(fd: int) -> None:
     Any other error is raised, because an fsync after a failed flush could report success for pages
     that the kernel has dropped.
     """
+    if _skips_fsync:
+        return
     if (full_fsync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
         try:
             fcntl.fcntl(fd, full_fsync)

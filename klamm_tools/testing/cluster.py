@@ -210,7 +210,8 @@ class Cluster(ClusterProperties):
                 NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY],…
             secure: Use TLS on every port, and ACLs. Clients then need `client_settings`.
             directory: The directory for data and logs. None means a temporary directory, which
-                `close` deletes.
+                `close` deletes. Only then do the nodes skip fsync, which a killed node does not
+                need. To measure speed, pass a directory.
             base_port: The first port. 0 means any free ports; None means 9092 if it is free.
         """
         overrides = {key: str(value) for key, value in (config or {}).items()}

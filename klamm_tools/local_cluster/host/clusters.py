@@ -11,6 +11,7 @@ from klamm.common.errors import StartError
 from klamm_tools.local_cluster.harness import OPERATION_TIMEOUT_S, TIMEOUT_S, Harness
 from klamm_tools.local_cluster.processes.cluster import LocalCluster
 from klamm_tools.local_cluster.processes.layout import ClusterLayout
+from klamm_tools.local_cluster.processes.node_process import python_module_without_fsync
 
 
 class Clusters:
@@ -28,7 +29,7 @@ class Clusters:
         Args:
             path: The absolute path of the cluster's directory.
             is_temporary: Whether the cluster gets a new directory in `path`, which is deleted
-                when the cluster is closed.
+                when the cluster is closed. Its nodes then skip fsync.
             options: The other arguments of `LocalCluster.open`.
 
         Raises:
@@ -38,6 +39,7 @@ class Clusters:
         with ExitStack() as cleanup:
             if is_temporary:
                 directory = Path(cleanup.enter_context(_new_directory(directory)))
+                options["command"] = python_module_without_fsync
             local = LocalCluster.open(directory, **options)
             harness = Harness(local, asyncio.get_running_loop(), local.initial_topics)
             self._open.add(harness)

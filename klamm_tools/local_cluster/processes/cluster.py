@@ -50,6 +50,7 @@ from klamm_tools.local_cluster.processes.node_process import (
     OnProgress,
     WhyBlocked,
     python_module,
+    python_module_without_fsync,
 )
 from klamm_tools.local_cluster.processes.state import (
     LOCK_NAME,
@@ -159,7 +160,7 @@ class LocalCluster:
         with ExitStack() as cleanup:
             lock = _lock_directory(directory)
             cleanup.callback(os.close, lock)
-            if command is python_module:
+            if command in (python_module, python_module_without_fsync):
                 fork_server.prepare()
             locks = ports.PortLocks()
             cleanup.callback(locks.close)

@@ -116,7 +116,7 @@ class ForkServer:
         """Start a node.
 
         Args:
-            command: `controller` or `broker`, and its arguments.
+            command: The arguments of `run_node.main`, for `controller` or `broker`.
             environment: All variables of the node.
             log_file: For its output.
             directory: Its working directory.
@@ -128,15 +128,16 @@ class ForkServer:
             OSError: It could not be started.
         """
         request = json.dumps({"command": command, "environment": dict(environment)}).encode()
+        kind = run_node.without_options(command)[0]
         ours, theirs = socket.socketpair()
         directory_fd = os.open(directory, os.O_RDONLY)
         try:
             with theirs, log_file.open("ab") as log, self._lock:
                 files = [theirs.fileno(), log.fileno(), directory_fd]
                 try:
-                    pid, pidfd = self._exchange(command[0], request, files)
+                    pid, pidfd = self._exchange(kind, request, files)
                 except OSError:  # The fork server had ended.
-                    pid, pidfd = self._exchange(command[0], request, files)
+                    pid, pidfd = self._exchange(kind, request, files)
         finally:
             os.close(directory_fd)
         return pid, pidfd, ours

@@ -55,6 +55,11 @@ def python_module(node: NodeLayout, properties: Path) -> Sequence[str]:
     return run_node.command(node.kind.value, str(properties), "--end-with-stdin")
 
 
+def python_module_without_fsync(node: NodeLayout, properties: Path) -> Sequence[str]:
+    """Like `python_module`, for a cluster that is deleted when it is closed."""
+    return run_node.command(node.kind.value, str(properties), "--end-with-stdin", skip_fsync=True)
+
+
 class NodeProcess:
     """A node of a local cluster."""
 

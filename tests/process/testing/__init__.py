@@ -3,6 +3,8 @@
 test_testing.py          `klamm_tools.testing` and its pytest plugin
 test_surroundings.py     the same beside freezegun, gevent, unusual variables, …
 test_lifetimes.py        how long faults and clusters last
+test_fsync.py            which clusters skip fsync
+fsync_spy                records the fsyncs of Python processes
 test_application.py      the code under test as a process
 test_advance.py          `kafka.advance`
 test_reset.py            `Cluster.reset`
