@@ -19,6 +19,13 @@ from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import Offset
 from klamm.config.broker import BrokerConfig
+from klamm.config.dynamic_keys import MIN_INSYNC
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.replication import (
+    SAFE_REPLICATION_FACTOR,
+    default_min_insync,
+    replication_factor,
+)
 from klamm.protocol.api import ApiKey
 from klamm.security.principals import ANONYMOUS
 from klamm.telemetry.logs import RateLimitedLogger, logger
@@ -63,30 +70,19 @@ def _on_creation_done(creations: dict[str, "asyncio.Task[None]"], name: str, _: 
     del creations[name]
 
 
-def _new_topic(config: BrokerConfig, name: str) -> pb.NewTopic:
+def _new_topic(config: BrokerConfig, image: MetadataImage, name: str) -> pb.NewTopic:
     if name == TRANSACTIONS_TOPIC:
-        return pb.NewTopic(
-            name=name,
-            num_partitions=config.transaction_state_log_num_partitions,
-            replication_factor=config.transaction_state_log_replication_factor,
-            configs={
-                "cleanup.policy": "compact",
-                "compression.type": "uncompressed",
-                "min.insync.replicas": str(config.transaction_state_log_min_isr),
-                "segment.bytes": str(config.transaction_state_log_segment_bytes),
-                "unclean.leader.election.enable": "false",
-            },
-        )
+        return _new_transactions_topic(config, image)
     if name != OFFSETS_TOPIC:
         return pb.NewTopic(
             name=name,
             num_partitions=config.num_partitions,
-            replication_factor=config.default_replication_factor,
+            replication_factor=replication_factor(config.default_replication_factor, image),
         )
     return pb.NewTopic(
         name=name,
         num_partitions=config.offsets_topic_num_partitions,
-        replication_factor=config.offsets_topic_replication_factor,
+        replication_factor=replication_factor(config.offsets_topic_replication_factor, image),
         configs={
             "cleanup.policy": "compact",
             "compression.type": "producer",
@@ -95,10 +91,31 @@ def _new_topic(config: BrokerConfig, name: str) -> pb.NewTopic:
     )
 
 
+def _new_transactions_topic(config: BrokerConfig, image: MetadataImage) -> pb.NewTopic:
+    factor = replication_factor(config.transaction_state_log_replication_factor, image)
+    configs = {
+        "cleanup.policy": "compact",
+        "compression.type": "uncompressed",
+        "segment.bytes": str(config.transaction_state_log_segment_bytes),
+        "unclean.leader.election.enable": "false",
+    }
+    if config.transaction_state_log_min_isr is not None:
+        configs[MIN_INSYNC] = str(config.transaction_state_log_min_isr)
+    elif factor >= SAFE_REPLICATION_FACTOR:
+        # As in Kafka, a cluster-wide minimum of 1 does not apply to transactions.
+        configs[MIN_INSYNC] = str(default_min_insync(factor))
+    return pb.NewTopic(
+        name=TRANSACTIONS_TOPIC,
+        num_partitions=config.transaction_state_log_num_partitions,
+        replication_factor=factor,
+        configs=configs,
+    )
+
+
 async def _create(services: BrokerServices, name: str, context: RequestContext | None) -> None:
     config = services.config
     request = pb.CreateTopicsRequest(
-        topics=[_new_topic(config, name)],
+        topics=[_new_topic(config, services.image, name)],
         timeout_ms=CREATE_TIMEOUT_MS,
         principal=ANONYMOUS,
         request_id=f"auto-create by broker {config.node_id}, {ApiKey.METADATA.name}",

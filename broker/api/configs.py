@@ -26,7 +26,7 @@ from broker.api.declaration import (
 from broker.groups.configs import limit_violation
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.request_limits import RESOURCES_MAX, TOTAL_CONFIGS_MAX
-from klamm.metadata import topic_names
+from klamm.metadata import replication, topic_names
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import ResourceType
 from klamm.protocol.api import ApiKey
@@ -188,12 +188,13 @@ def _describe_resource(services: BrokerServices, resource: DescribeConfigsResour
         case ResourceType.TOPIC:
             if (why := topic_names.violation(name)) is not None:
                 raise ApiError(ErrorCode.INVALID_TOPIC_EXCEPTION, why)
-            if services.image.topics.named(name) is None:
+            if (topic := services.image.topics.named(name)) is None:
                 raise ApiError(
                     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {name!r} does not exist"
                 )
             overrides = services.image.config(ResourceType.TOPIC, name)
-            return config_entries.describe_topic(services, overrides, keys)
+            default_min_insync = replication.topic_min_insync(None, topic.partitions)
+            return config_entries.describe_topic(services, overrides, default_min_insync, keys)
         case ResourceType.GROUP:
             _check_not_empty(name, "Group name")
             return config_entries.describe_group(services, name, keys)

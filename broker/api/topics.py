@@ -24,7 +24,7 @@ from broker.api.declaration import (
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
 from klamm.common.request_limits import TOPICS_MAX, TOTAL_CONFIGS_MAX
-from klamm.metadata import topic_names
+from klamm.metadata import replication, topic_names
 from klamm.metadata.records import ResourceType
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.create_topics import (
@@ -79,7 +79,9 @@ async def create(
             if new_topic.num_partitions == -1:
                 new_topic.num_partitions = services.config.num_partitions
             if new_topic.replication_factor == -1:
-                new_topic.replication_factor = services.config.default_replication_factor
+                new_topic.replication_factor = replication.replication_factor(
+                    services.config.default_replication_factor, services.image
+                )
 
     async def send(timeout_ms: int) -> pb.CreateTopicsResponse:
         controller_request.timeout_ms = timeout_ms
@@ -155,7 +157,9 @@ def _created_result(
                 is_sensitive=topic_entry.is_sensitive,
             )
             for topic_entry in config_entries.describe_topic(
-                services, dict(result.configs or stored_configs)
+                services,
+                dict(result.configs or stored_configs),
+                replication.default_min_insync(result.replication_factor),
             )
         ]
     return created

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 
+from klamm.common.frozen import replace
 from klamm.common.ids import NodeId
 from klamm.common.persistent_map import Map
 from klamm.config import dynamic_keys
@@ -20,7 +21,9 @@ class TopicConfigs:
         """`static_defaults` holds the defaults from the broker's properties. Dynamic cluster
         defaults take precedence."""
         self._resources = (ResourceType.BROKER, ""), (ResourceType.BROKER, str(me))
-        self._static_defaults = self._defaults = static_defaults
+        # The controllers cannot see this broker's file, and both must use the same minimum.
+        self._static_defaults = replace(static_defaults, min_insync_replicas=None)
+        self._defaults = self._static_defaults
         self._effective: dict[Map[str, str], TopicConfig] = {}
         """Keyed by the topic's overrides."""
 

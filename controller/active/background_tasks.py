@@ -294,8 +294,8 @@ class BackgroundTasks:
     async def _bootstrap(self) -> None:
         """Write a new cluster's first records.
 
-        These are the feature levels, the cluster-wide `min.insync.replicas`, the cluster uid, and
-        any users from `kafka-storage format --add-scram`.
+        These are the feature levels, this controller's `min.insync.replicas` if it is set, the
+        cluster uid, and any users from `kafka-storage format --add-scram`.
         """
         levels = (
             # This comes first, because it determines how to read the other records.
@@ -303,10 +303,13 @@ class BackgroundTasks:
             (METADATA_VERSION, METADATA_VERSION_MAX),
             (TRANSACTION_VERSION, TRANSACTION_VERSION_MAX),
         )
+        configs = []
+        if self._min_insync is not None:
+            configs.append(ConfigRecord(ResourceType.BROKER, "", MIN_INSYNC, str(self._min_insync)))
         await self._write(
             PeriodicTask.BOOTSTRAP,
             *(FeatureLevelRecord(name=name, level=level) for name, level in levels),
-            ConfigRecord(ResourceType.BROKER, "", MIN_INSYNC, str(self._min_insync)),
+            *configs,
             ClusterUidRecord(self._metadata.new_id()),
             *(UserScramCredentialRecord(*user) for user in self._initial_users),
         )

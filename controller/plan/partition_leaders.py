@@ -14,7 +14,8 @@ has, and the election counts as unclean (`Changes.accept_loss`).
 
 The leader epoch is bumped when the leader changes or a replica is removed, but not when the ISR
 shrinks (as in Kafka since metadata.version 3.6-IV0). It is also bumped when a replica loses records
-or its log fails, so that the leader forgets that replica's acknowledgements.
+or its log fails, so that the leader forgets that replica's acknowledgements, and when the end of a
+reassignment raises the minimum ISR.
 """
 
 from collections.abc import Collection
@@ -28,6 +29,7 @@ from controller.plan.view import View
 from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
 from klamm.config.topic_keys import TOPIC_KEYS
+from klamm.metadata import replication
 from klamm.metadata.image import PartitionImage, TopicImage
 from klamm.metadata.records import (
     NO_RECOVERY,
@@ -40,15 +42,14 @@ from klamm.metadata.records import (
 CONFIGS = frozenset({MIN_INSYNC, UNCLEAN_ELECTION})
 """Topic configs that affect elections."""
 
-_MIN_INSYNC_KEY = TOPIC_KEYS[MIN_INSYNC]
 _UNCLEAN_KEY = TOPIC_KEYS[UNCLEAN_ELECTION]
 
 
 class ElectionRules(NamedTuple):
     """The topic configs that govern the leader elections of one topic."""
 
-    min_insync: int = 1
-    """The topic's `min.insync.replicas`."""
+    min_insync: int | None = None
+    """The topic's `min.insync.replicas`, or None if it is not set."""
     unclean: bool = False
     """The topic's `unclean.leader.election.enable`."""
 
@@ -65,10 +66,9 @@ def rules_of(view: View, topic: str) -> ElectionRules:
     image = view.image
     topic_configs = image.config(ResourceType.TOPIC, topic)
     cluster_configs = image.config(ResourceType.BROKER, "")
-    min_insync = topic_configs.get(MIN_INSYNC, cluster_configs.get(MIN_INSYNC))
     unclean = topic_configs.get(UNCLEAN_ELECTION, cluster_configs.get(UNCLEAN_ELECTION))
     return ElectionRules(
-        1 if min_insync is None else _MIN_INSYNC_KEY.parse_integer(min_insync),
+        replication.configured_min_insync(image, topic),
         view.unclean_default if unclean is None else _UNCLEAN_KEY.parse_boolean(unclean),
     )
 
@@ -119,7 +119,7 @@ def _common_change(
     is_special = partition.elr or partition.lost or partition.is_reassigning or update.lost
     if is_special or update.assignment or update.bumps_epoch:
         return None
-    if isr == partition.isr or len(isr) < rules.min_insync:
+    if isr == partition.isr or len(isr) < replication.min_insync(rules.min_insync, partition):
         return None
     if partition.leader in isr and may_lead(partition.leader):
         return PartitionChange(partition.partition, isr)
@@ -140,8 +140,8 @@ def _any_change(
     election = elect(updated, brokers, may_lead, allows_unclean=rules.unclean)
     after = _with_leader(updated, election, rules)
     removed = excluding(partition.replicas, after.replicas)
-    forgets_followers = (update.lost or update.bumps_epoch) and after.leader != NO_NODE
-    keeps_epoch = not removed and not forgets_followers
+    restarts_leader = update.lost or update.bumps_epoch or _raises_minimum(partition, after, rules)
+    keeps_epoch = not removed and not (restarts_leader and after.leader != NO_NODE)
     keeps_a_leader = NO_NODE not in (partition.leader, after.leader)
     change = PartitionChange(
         partition=partition.partition,
@@ -157,6 +157,19 @@ def _any_change(
         recovered=election.outcome is Outcome.LONGEST_LOG,
     )
     return None if change == PartitionChange(partition=partition.partition) else change
+
+
+def _raises_minimum(before: PartitionImage, after: PartitionImage, rules: ElectionRules) -> bool:
+    """Whether a reassignment ends with a higher minimum ISR, as it can if none is configured.
+
+    The leader's own AlterPartition request can end it, and the response does not say so. Without a
+    new leader epoch, the leader could then shrink the ISR before it sees the metadata, and commit
+    alone while its followers are eligible.
+    """
+    if not before.is_reassigning or after.is_reassigning:
+        return False
+    configured = rules.min_insync
+    return replication.min_insync(configured, after) > replication.min_insync(configured, before)
 
 
 def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImage:
@@ -193,13 +206,14 @@ def _with_leader(
     """Return the partition's state after an election.
 
     The eligible leader replicas are cleared if the ISR has reached `min.insync.replicas`, because
-    it can then commit without them. They are also cleared if the new leader may lack records.
+    it can then commit without them. That includes a reassignment that lowers the minimum. They are
+    also cleared if the new leader may lack records.
     """
     may_lack = election.outcome not in (Outcome.IN_SYNC, Outcome.ELIGIBLE)
     leader = election.leader
     is_elected = leader != NO_NODE
     isr = (leader,) if is_elected and leader not in partition.isr else partition.isr
-    is_full = len(isr) >= min(rules.min_insync, len(partition.replicas))
+    is_full = len(isr) >= replication.min_insync(rules.min_insync, partition)
     return partition._replace(
         leader=leader,
         isr=isr,

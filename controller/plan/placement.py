@@ -35,6 +35,8 @@ class UsableBroker:
     broker_id: NodeId
     rack: str | None
     fenced: bool
+    is_stopping: bool = False
+    """Whether it is shutting down. It then counts as fenced, and is used only as a last resort."""
 
 
 def place(
@@ -47,7 +49,8 @@ def place(
     """
     unfenced = {broker.broker_id: broker.rack for broker in brokers if not broker.fenced}
     _check(len(brokers), len(unfenced), replication_factor)
-    racks = _Racks(brokers)
+    staying = [broker for broker in brokers if not broker.is_stopping]
+    racks = _Racks(staying if len(staying) >= replication_factor else brokers)
     leader_counts: dict[NodeId, int] = defaultdict(int)
     rack_leader_counts: dict[str | None, int] = defaultdict(int)
     backup_counts: dict[tuple[NodeId, NodeId], int] = defaultdict(int)
@@ -97,7 +100,7 @@ def _check(usable: int, unfenced: int, replication_factor: int) -> None:
     if unfenced == 0:
         raise ApiError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            "all brokers are fenced, so none can be the leader",
+            "all brokers are fenced or shutting down, so none can be the leader",
         )
 
 

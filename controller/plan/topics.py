@@ -17,7 +17,7 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, Offset, TopicId
 from klamm.common.request_limits import PARTITIONS_MAX, TOTAL_REPLICAS_MAX
 from klamm.config.topic import violations
-from klamm.metadata import topic_names
+from klamm.metadata import replication, topic_names
 from klamm.metadata.image import TopicImage
 from klamm.metadata.records import (
     ConfigRecord,
@@ -48,7 +48,8 @@ class Defaults:
     """The number of partitions and the replication factor of topics that ask for USE_DEFAULT."""
 
     num_partitions: int = 1
-    replication_factor: int = 1
+    replication_factor: int | None = None
+    """None if it is not set; see `replication.replication_factor`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -231,13 +232,13 @@ def _replicas(
         replicas = _assigned(view, topic)
         size.check(len(replicas), len(replicas[0]))
         return replicas
-    partitions, factor = _counts(topic, defaults)
+    partitions, factor = _counts(view, topic, defaults)
     # Cap the factor, because `place` has a clearer error for one that is too high.
     size.check(partitions, min(factor, len(usable)))
     return placement.place(usable, partitions, factor, randrange)
 
 
-def _counts(topic: NewTopic, defaults: Defaults) -> tuple[int, int]:
+def _counts(view: View, topic: NewTopic, defaults: Defaults) -> tuple[int, int]:
     partitions = topic.num_partitions
     factor = topic.replication_factor
     if partitions == 0 or partitions < USE_DEFAULT:
@@ -250,21 +251,26 @@ def _counts(topic: NewTopic, defaults: Defaults) -> tuple[int, int]:
             ErrorCode.INVALID_REPLICATION_FACTOR,
             f"the replication factor must be positive, or -1 for the default, got {factor}",
         )
-    return (
-        defaults.num_partitions if partitions == USE_DEFAULT else partitions,
-        defaults.replication_factor if factor == USE_DEFAULT else factor,
-    )
+    if partitions == USE_DEFAULT:
+        partitions = defaults.num_partitions
+    if factor == USE_DEFAULT:
+        factor = replication.replication_factor(defaults.replication_factor, view.image)
+    return partitions, factor
 
 
 def usable_brokers(view: View) -> list[UsableBroker]:
-    """Return the brokers that can take new replicas: all but those that are shutting down.
+    """Return the brokers that can take new replicas, which are all registered brokers.
 
     A broker that has finished shutting down is fenced, and is treated like any other fenced broker.
     """
     return [
-        UsableBroker(broker_id=broker_id, rack=broker.rack, fenced=broker.fenced)
+        UsableBroker(
+            broker_id=broker_id,
+            rack=broker.rack,
+            fenced=not broker.active,
+            is_stopping=broker.in_controlled_shutdown and not broker.fenced,
+        )
         for broker_id, broker in sorted(view.image.brokers.items())
-        if broker.fenced or not broker.in_controlled_shutdown
     ]
 
 

@@ -3,9 +3,8 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from controller.plan.partition_leaders import rules_of
-from controller.plan.view import View
 from klamm.common.ids import NO_NODE, NodeId
+from klamm.metadata import replication
 from klamm.metadata.image import MetadataImage
 
 
@@ -36,17 +35,12 @@ class PartitionCounts:
     """The number of replicas on each broker."""
 
 
-def min_insync_replicas(image: MetadataImage, topic: str) -> int:
-    """Return a topic's `min.insync.replicas`, or the cluster's if the topic sets none."""
-    return rules_of(View(image), topic).min_insync
-
-
 def count(image: MetadataImage) -> PartitionCounts:
     """Count the partitions. This visits every partition, so call it in a thread."""
     counts = PartitionCounts()
     for topic in image.topics.by_id.values():
         partitions = topic.partitions
-        minimum = min_insync_replicas(image, topic.name)
+        configured = replication.configured_min_insync(image, topic.name)
         counts.partitions += len(partitions)
         counts.replicas.update([replica for each in partitions for replica in each.replicas])
         counts.leaders.update([each.leader for each in partitions if each.leader != NO_NODE])
@@ -57,7 +51,7 @@ def count(image: MetadataImage) -> PartitionCounts:
                 counts.missing_brokers.update(partition.replicas)
                 continue
             counts.not_preferred += partition.leader != partition.replicas[0]
-            spare = len(partition.isr) - min(minimum, len(partition.replicas))
+            spare = len(partition.isr) - replication.min_insync(configured, partition)
             if spare >= 0:
                 counts.writable[spare] += 1
             else:

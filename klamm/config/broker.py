@@ -70,7 +70,7 @@ class BrokerConfig:
     create_topics_min_brokers: int
     zookeeper_compatibility: bool
     num_partitions: int
-    default_replication_factor: int
+    default_replication_factor: int | None
 
     socket_request_max_bytes: int
     socket_listen_backlog_size: int
@@ -87,7 +87,7 @@ class BrokerConfig:
     max_incremental_fetch_session_cache_slots: int
 
     offsets_topic_num_partitions: int
-    offsets_topic_replication_factor: int
+    offsets_topic_replication_factor: int | None
     offsets_topic_segment_bytes: int
     offsets_commit_timeout_ms: int
     offset_metadata_max_bytes: int
@@ -123,8 +123,8 @@ class BrokerConfig:
     group_share_max_share_sessions: int
 
     transaction_state_log_num_partitions: int
-    transaction_state_log_replication_factor: int
-    transaction_state_log_min_isr: int
+    transaction_state_log_replication_factor: int | None
+    transaction_state_log_min_isr: int | None
     transaction_state_log_segment_bytes: int
     transaction_max_timeout_ms: int
     transaction_abort_timed_out_transaction_cleanup_interval_ms: int

@@ -5,8 +5,9 @@
 Apart from Klamm's own, the names come from Kafka's `DynamicBrokerConfig`. Keys that Klamm reads
 only at startup, such as `listeners`, cannot be changed. As in Kafka, unknown keys are accepted.
 
-`min.insync.replicas` is set cluster-wide when the cluster is created, and cannot be set per broker,
-because eligible leader replicas require the same value everywhere (KIP-966).
+`min.insync.replicas` cannot be set per broker, because eligible leader replicas require the same
+value everywhere (KIP-966). If the first controller's file sets it, it becomes the cluster-wide
+value when the cluster is created. Otherwise the files have no effect on it.
 `unclean.leader.election.enable` only takes effect cluster-wide, because the controllers elect the
 leaders.
 """

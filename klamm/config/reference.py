@@ -14,7 +14,8 @@ from klamm.config.topic_keys import TOPIC_KEYS
 _HEAD = """\
 # Configuration
 
-Klamm uses the same key names, types and defaults as Kafka. Its own keys start with `klamm.`.
+Klamm uses the same key names and types as Kafka, and the same defaults except for
+[safer replication](../explanation/replication-defaults.md). Its own keys start with `klamm.`.
 
 A node reads these sources; later ones override earlier ones:
 
@@ -86,7 +87,8 @@ def _dynamic_keys() -> str:
         f"These keys can be changed: {with_effect}.\n\n"
         "The rates of [replication quotas](../how-to/manage-partitions.md#throttle-a-move) can be "
         f"set only in this way:\n\n{rates}\n"
-        "`min.insync.replicas` can be set only for all brokers, and "
+        "`min.insync.replicas` can be set only for all brokers. Its value in a file counts only on "
+        "the controllers, and only when the cluster is first started. "
         "`unclean.leader.election.enable` has an effect only if it is set for all brokers.\n\n"
         f"These keys are accepted and shown, but have no effect: {others}.\n\n"
         "Keys that Klamm does not know have no effect either. Klamm rejects changes to keys that "

@@ -44,7 +44,8 @@ class TopicConfig:
     message_timestamp_after_max_ms: int
     min_cleanable_dirty_ratio: float
     min_compaction_lag_ms: int
-    min_insync_replicas: int
+    min_insync_replicas: int | None
+    """None if it is not set; see `klamm.metadata.replication.min_insync`."""
     preallocate: bool
     retention_bytes: int
     retention_ms: int

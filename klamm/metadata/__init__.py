@@ -5,6 +5,7 @@
      codec (protobuf)                  snapshot ──▶ loader (as a delta from the present image)
 
     features           feature levels, which determine the records that may be written
+    replication        the default replication factor, and each partition's minimum ISR
     access             ACLs and SCRAM credentials
     access_codec       encodes the records for ACLs and credentials
     quotas             finds the quota that applies to a client

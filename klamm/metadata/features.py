@@ -15,8 +15,12 @@ METADATA_VERSION = "metadata.version"
 METADATA_VERSION_MIN = 24
 """The lowest level that this version supports."""
 
-METADATA_VERSION_MAX = 24
+METADATA_VERSION_MAX = 25
 """The highest level that this version supports, and the initial one of a new cluster."""
+
+OPTIONAL_MIN_INSYNC_VERSION = 25
+"""From this level on, the cluster-wide `min.insync.replicas` may be unset. A node that supports
+only level 24 would then use another minimum than `replication.min_insync`."""
 
 TRANSACTION_VERSION = "transaction.version"
 TRANSACTION_VERSION_MAX = 2
@@ -40,7 +44,7 @@ they are finalized. Nothing depends on them, so they appear in neither the log n
 _MIN_LEVELS = {METADATA_VERSION: METADATA_VERSION_MIN}
 """The lowest level is 1 for all other features."""
 
-RELEASES = {24: "4.0-IV2"}
+RELEASES = {24: "4.0-IV2", 25: "4.0-IV3"}
 """Kafka's names for the levels of metadata.version."""
 
 

@@ -108,7 +108,7 @@ class _ConfigSourceEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ConfigSo
     latter case, the brokers should be configured with the same value.
     """
     CONFIG_SOURCE_DEFAULT: _ConfigSource.ValueType  # 3
-    """The topic sets no value, and the effective value equals Kafka's default."""
+    """The topic sets no value, and the effective value equals the default."""
 
 class ConfigSource(_ConfigSource, metaclass=_ConfigSourceEnumTypeWrapper):
     """Where the value of a config comes from (KIP-226)."""
@@ -122,7 +122,7 @@ CONFIG_SOURCE_NODE: ConfigSource.ValueType  # 2
 latter case, the brokers should be configured with the same value.
 """
 CONFIG_SOURCE_DEFAULT: ConfigSource.ValueType  # 3
-"""The topic sets no value, and the effective value equals Kafka's default."""
+"""The topic sets no value, and the effective value equals the default."""
 Global___ConfigSource: _TypeAlias = ConfigSource  # noqa: Y015
 
 class _PartitionEventType:
@@ -1179,6 +1179,7 @@ class Partition(_message.Message):
     OFFLINE_REASON_FIELD_NUMBER: _builtins.int
     ADDING_REPLICAS_FIELD_NUMBER: _builtins.int
     REMOVING_REPLICAS_FIELD_NUMBER: _builtins.int
+    MIN_INSYNC_REPLICAS_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
     """Partition number."""
     leader_id: _builtins.int
@@ -1189,6 +1190,10 @@ class Partition(_message.Message):
     """The partition epoch, which is incremented with every change to the partition."""
     offline_reason: _builtins.str
     """Why the partition has no leader, and what to do about it; empty if it has one."""
+    min_insync_replicas: _builtins.int
+    """How many replicas must be in sync for writes with acks=all. Only DescribeTopics sets it; it is
+    0 in a watch, and if the controller is too old to report it.
+    """
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers that have a replica; the first is the preferred leader."""
@@ -1224,10 +1229,11 @@ class Partition(_message.Message):
         offline_reason: _builtins.str = ...,
         adding_replicas: _abc.Iterable[_builtins.int] | None = ...,
         removing_replicas: _abc.Iterable[_builtins.int] | None = ...,
+        min_insync_replicas: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adding_replicas", b"adding_replicas", "eligible_leader_replicas", b"eligible_leader_replicas", "isr", b"isr", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "offline_reason", b"offline_reason", "partition", b"partition", "partition_epoch", b"partition_epoch", "removing_replicas", b"removing_replicas", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adding_replicas", b"adding_replicas", "eligible_leader_replicas", b"eligible_leader_replicas", "isr", b"isr", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "min_insync_replicas", b"min_insync_replicas", "offline_reason", b"offline_reason", "partition", b"partition", "partition_epoch", b"partition_epoch", "removing_replicas", b"removing_replicas", "replicas", b"replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1271,7 +1277,8 @@ class Topic(_message.Message):
     """The topic's name."""
     min_insync_replicas: _builtins.int
     """The effective min.insync.replicas. A partition with fewer replicas than that needs all of its
-    replicas to be in sync.
+    replicas to be in sync. If neither the topic nor the cluster sets it, each partition has its own
+    minimum, and this is the lowest.
     """
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Partition]:

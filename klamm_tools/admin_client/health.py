@@ -18,6 +18,7 @@ from klamm.quorum_status.status import (
     QuorumStatus,
     majority_of,
 )
+from klamm_tools.admin_client.min_insync import min_insync
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1.metadata_pb2 import Broker, DescribeClusterResponse, Topic
@@ -269,7 +270,8 @@ def _fragile_topics(topics: "Iterable[Topic]") -> tuple[str, ...]:
         topic.name
         for topic in topics
         if any(
-            len(partition.replicas) <= topic.min_insync_replicas for partition in topic.partitions
+            len(partition.replicas) <= min_insync(topic, partition)
+            for partition in topic.partitions
         )
     )
 

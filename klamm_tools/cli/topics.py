@@ -12,6 +12,7 @@ import typer
 from klamm.common.errors import ApiError, CommandError, ErrorCode, UnreachableError
 from klamm.common.ids import format_uuid
 from klamm_tools.admin_client.controllers import ControllerApi, all_pages
+from klamm_tools.admin_client.min_insync import min_insync
 from klamm_tools.cli import conditional, output
 from klamm_tools.cli.conditional import ConditionOption
 from klamm_tools.cli.connection import Connection, pass_connection
@@ -206,6 +207,9 @@ def describe(
 
         request = metadata.DescribeTopicsRequest(names=wanted)
         response = await all_pages(controllers.describe_topics, request, connection.timeout_ms)
+        for topic in response.topics:
+            for partition in topic.partitions:
+                partition.min_insync_replicas = min_insync(topic, partition)
         offset = {"metadata_offset": response.header.offset}
         topics = [output.message_json(topic) | offset for topic in response.topics]
         return topics, [*response.unknown_names]
@@ -217,8 +221,8 @@ def describe(
             for partition in topic["partitions"]
             if (not under_replicated or _lacks_replicas(partition))
             and (not unavailable or partition["leader_id"] == -1)
-            and (not at_min_isr or len(partition["isr"]) == _min_isr(topic, partition))
-            and (not under_min_isr or len(partition["isr"]) < _min_isr(topic, partition))
+            and (not at_min_isr or len(partition["isr"]) == partition["min_insync_replicas"])
+            and (not under_min_isr or len(partition["isr"]) < partition["min_insync_replicas"])
         ]
     if format_ is Output.JSON:
         output.write_json(topics)
@@ -314,11 +318,6 @@ def _reassignment_text(partition: dict[str, Any]) -> str:
 def _lacks_replicas(partition: dict[str, Any]) -> bool:
     """Whether any replica is out of sync, ignoring those that a reassignment is adding."""
     return len(partition["isr"]) < len(partition["replicas"]) - len(partition["adding_replicas"])
-
-
-def _min_isr(topic: dict[str, Any], partition: dict[str, Any]) -> int:
-    """The in-sync replicas that a write with acks=all needs: never more than there are replicas."""
-    return min(int(topic["min_insync_replicas"]), len(partition["replicas"]))
 
 
 def _write_partitions(topics: list[dict[str, Any]]) -> None:

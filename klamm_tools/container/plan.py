@@ -63,15 +63,6 @@ VOLUMES = {
 }
 """Other images' data directories, and the mount points for each."""
 
-SINGLE_BROKER_DEFAULTS = {
-    "offsets.topic.replication.factor": "1",
-    "transaction.state.log.replication.factor": "1",
-    "transaction.state.log.min.isr": "1",
-    "group.initial.rebalance.delay.ms": "0",
-}
-"""From the server.properties that Kafka comes with. Bitnami's and wurstmeister's images begin with
-that file; Confluent's and Apache's begin with an empty one."""
-
 _ID_KEYS = ("node.id", "broker.id")
 _COMMAND_VARIABLES = ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMMAND")
 """Variables of wurstmeister's image with shell commands."""
@@ -195,7 +186,7 @@ def settings_for_cluster(
     servers = dict.fromkeys((address, *response.controllers))
     config.set("controller.quorum.bootstrap.servers", ",".join(servers), origin)
     if not (node.connect.is_confluents or response.is_confluents):
-        _default_to_one_broker(config)
+        _default_to_no_rebalance_delay(config)
     return tuple(config.entries)
 
 
@@ -311,7 +302,7 @@ def _plan_node(
     users = credentials.translate(config, environment, machine, is_bitnami=is_bitnami)
     directory, meta_properties = _choose_storage(config, machine)
     if is_standalone or is_bitnami or is_wurstmeister:
-        _default_to_one_broker(config)
+        _default_to_no_rebalance_delay(config)
     if connect is None:
         _choose_cluster_id(config, meta_properties)
         if (
@@ -337,9 +328,14 @@ def _plan_node(
     )
 
 
-def _default_to_one_broker(config: Configuration) -> None:
-    for key, text in SINGLE_BROKER_DEFAULTS.items():
-        config.set_default(key, text)
+def _default_to_no_rebalance_delay(config: Configuration) -> None:
+    """Follow the server.properties that Kafka comes with.
+
+    Bitnami's and wurstmeister's images begin with that file; Confluent's and Apache's begin with an
+    empty one. The file also gives the internal topics one replica, which Klamm does not need for a
+    single broker, and which would risk the offsets of a larger cluster.
+    """
+    config.set_default("group.initial.rebalance.delay.ms", "0")
 
 
 def _choose_storage(config: Configuration, machine: Machine) -> tuple[str, Configuration | None]:

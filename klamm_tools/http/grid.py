@@ -8,6 +8,7 @@ from klamm.common.ids import NO_NODE
 from klamm.v1 import metadata_pb2 as pb
 from klamm_tools.admin_client.health import Severity
 from klamm_tools.admin_client.history.entries import INTERNAL
+from klamm_tools.admin_client.min_insync import min_insync
 
 PARTITIONS_MAX = 2_000
 """The most partitions that the grid shows, across all topics. The rest are only counted."""
@@ -54,8 +55,7 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
 
 
 def _rejects_writes(topic: pb.Topic, partition: pb.Partition) -> bool:
-    needed = min(topic.min_insync_replicas, len(partition.replicas))
-    return partition.leader_id == NO_NODE or len(partition.isr) < needed
+    return partition.leader_id == NO_NODE or len(partition.isr) < min_insync(topic, partition)
 
 
 def _summary(topic: pb.Topic) -> str:

@@ -19,6 +19,7 @@ from klamm.config.initial_topics import parse_topics
 from klamm.config.listeners import parse_address
 from klamm.controller_client.client import ControllerClient
 from klamm.metadata.backup import read_data
+from klamm.metadata.features import METADATA_VERSION, OPTIONAL_MIN_INSYNC_VERSION
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import ResourceType
 from klamm.protocol.messages.api_versions import ApiVersionsRequest
@@ -26,7 +27,7 @@ from klamm.v1 import admin_pb2, records_pb2
 from klamm_tools.admin_client.kafka_client import KafkaClient
 from klamm_tools.local_cluster import applications, faults
 from klamm_tools.local_cluster.harness import TIMEOUT_S, Harness
-from klamm_tools.local_cluster.processes.layout import NodeLayout
+from klamm_tools.local_cluster.processes.layout import ClusterLayout, NodeLayout
 from klamm_tools.local_cluster.processes.time_limit import time_limit
 from klamm_tools.local_cluster.topics import check, create_topic
 
@@ -35,6 +36,8 @@ CHANGES_MAX = 1_000
 
 POLL_S = 0.002
 """The interval between two requests to a broker that does not have the latest metadata yet."""
+
+_ALL_BROKERS = (ResourceType.BROKER, "")
 
 
 async def reset(harness: Harness) -> None:
@@ -56,7 +59,7 @@ async def reset(harness: Harness) -> None:
     async with harness.client() as client, time_limit(TIMEOUT_S, what):
         while True:
             image = await _image(client)
-            removals = list(_removals(client, image, layout.min_insync_replicas))
+            removals = list(_removals(client, image, _initial_min_insync(layout, image)))
             if not removals:
                 break
             await asyncio.gather(*map(_await_removal, removals))
@@ -89,8 +92,16 @@ async def _image(client: ControllerClient) -> MetadataImage:
     return read_data(bytes(data)).image
 
 
+def _initial_min_insync(layout: ClusterLayout, image: MetadataImage) -> str | None:
+    """The cluster-wide `min.insync.replicas` to restore, or None to remove it."""
+    if image.features[METADATA_VERSION] >= OPTIONAL_MIN_INSYNC_VERSION:
+        return layout.overrides.get(MIN_INSYNC)
+    # The directory is from a version that stored this value, and its level does not allow removal.
+    return layout.overrides.get(MIN_INSYNC, str(min(2, len(layout.brokers))))
+
+
 def _removals(
-    client: ControllerClient, image: MetadataImage, min_insync: str
+    client: ControllerClient, image: MetadataImage, min_insync: str | None
 ) -> Iterator[Awaitable[Any]]:
     """The requests that remove what tests have added to the metadata."""
     if topics := [
@@ -121,15 +132,15 @@ def _removals(
 
 
 def _config_changes(
-    image: MetadataImage, min_insync: str
+    image: MetadataImage, min_insync: str | None
 ) -> Iterator[admin_pb2.AlterConfigResource]:
-    for (kind, name), config in image.configs.items():
+    for (kind, name), config in {_ALL_BROKERS: {}, **image.configs}.items():
         changes = [
             admin_pb2.AlterConfig(key=key, operation=admin_pb2.ALTER_CONFIG_OPERATION_DELETE)
             for key in config
-            if key != MIN_INSYNC
+            if key != MIN_INSYNC or min_insync is None
         ]
-        if config.get(MIN_INSYNC, min_insync) != min_insync:
+        if (kind, name) == _ALL_BROKERS and min_insync not in (None, config.get(MIN_INSYNC)):
             changes.append(
                 admin_pb2.AlterConfig(
                     key=MIN_INSYNC,

@@ -6,6 +6,7 @@ from typing import Any
 
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.v1 import admin_pb2, metadata_pb2
+from klamm_tools.admin_client.min_insync import min_insync
 from klamm_tools.local_cluster import majority, status
 from klamm_tools.local_cluster.harness import Harness
 
@@ -81,8 +82,8 @@ async def why_writes_fail(harness: Harness, topic: str) -> str:
         return f"no topic can be created, and no leader or ISR can change, because {why}"
     with suppress(KlammError):
         for described in (await harness.queries.describe_topics(request)).topics:
-            needed = described.min_insync_replicas
             for partition in described.partitions:
+                needed = min_insync(described, partition)
                 if len(partition.isr) < needed:
                     return (
                         f"NOT_ENOUGH_REPLICAS, {topic}-{partition.partition} has "

@@ -228,7 +228,6 @@ def test_upgrades_and_installs_that_cannot_work_do_no_harm(layout: str) -> None:
     ):
         with pytest.raises(RuntimeError, match=f"{name} cannot be changed"):
             upgrade(values)
-    upgrade(r"settings.min\.insync\.replicas=2")
     assert pods() == before
 
     # Only a broker can tell that this is no list of addresses. The rollout stops at the first one.

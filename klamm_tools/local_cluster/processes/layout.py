@@ -10,6 +10,7 @@ from typing import Any
 from klamm.config.broker_keys import RACK_AWARE
 from klamm.config.listeners import format_address
 from klamm.config.node import log_dir_key
+from klamm.metadata.replication import SAFE_REPLICATION_FACTOR
 from klamm_tools.local_cluster.processes import credentials
 
 CONTROLLERS_MAX = 9
@@ -100,11 +101,6 @@ class ClusterLayout:
     def bootstrap_servers(self) -> str:
         return ",".join(broker.address for broker in self.brokers)
 
-    @property
-    def min_insync_replicas(self) -> str:
-        """The initial `min.insync.replicas` for all brokers."""
-        return self.overrides.get("min.insync.replicas", str(min(2, len(self.brokers))))
-
     def log_file(self, node: NodeLayout) -> Path:
         return self.directory / "logs" / f"{node.name}.log"
 
@@ -122,6 +118,7 @@ class ClusterLayout:
         if node.kind is NodeKind.CONTROLLER:
             listener = "CONTROLLER"
         data = str(self.directory / node.name / "data")
+        replicas = str(min(SAFE_REPLICATION_FACTOR, len(self.brokers)))
         keys = {
             "process.roles": node.kind.value,
             "node.id": str(node.node_id),
@@ -132,13 +129,13 @@ class ClusterLayout:
             log_dir_key(data): data,
             "klamm.http.host": HOST,
             "klamm.http.port": str(node.http_port),
-            "default.replication.factor": str(min(3, len(self.brokers))),
-            "min.insync.replicas": self.min_insync_replicas,
-            "offsets.topic.replication.factor": str(min(3, len(self.brokers))),
+            # Without these, a client that connects before all brokers have registered would get
+            # topics with fewer replicas.
+            "default.replication.factor": replicas,
+            "offsets.topic.replication.factor": replicas,
+            "transaction.state.log.replication.factor": replicas,
             "offsets.topic.num.partitions": COORDINATOR_PARTITIONS,
             "transaction.state.log.num.partitions": COORDINATOR_PARTITIONS,
-            "transaction.state.log.replication.factor": str(min(3, len(self.brokers))),
-            "transaction.state.log.min.isr": str(min(2, len(self.brokers))),
             "transaction.abort.timed.out.transaction.cleanup.interval.ms": "1000",
             # Brokers must not give up before the cluster's startup deadline.
             "initial.broker.registration.timeout.ms": "300000",

@@ -30,8 +30,6 @@ _MASKS = (
     (re.compile(r"(127\.0\.0\.1|localhost):\d+"), "HOST"),
     (re.compile(r"\b(?=[\w-]*[A-Z])(?=[\w-]*[a-z])[A-Za-z0-9_-]{22}(?![\w-])"), "UUID"),
     (re.compile(r"\d{13}"), "TIME"),
-    # Klamm's clusters for tests set it, depending on their size.
-    (re.compile(r"STATIC_BROKER_CONFIG:min.insync.replicas=1, "), ""),
     (re.compile(r"(?m)^ \t(?=\(principal=)"), "\t"),  # The first line of `kafka-acls --add`.
     (re.compile(r'(?<="log_dirs":\[")/[^"]+|(?<= from log dir )\S+'), "DIR"),
     (re.compile(r"/tmp/\S+?/(?=\w+\.(?:json|csv))"), "TMP/"),

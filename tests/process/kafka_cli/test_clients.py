@@ -159,7 +159,7 @@ def test_features_are_shown_and_upgraded(kafka: Cluster, run: Run, node: str) ->
     tool = f"features --bootstrap-{node} {address}"
     described = run(f"{tool} describe")
     levels = dict(re.findall(r"Feature: (\S+)\t.*FinalizedVersionLevel: (\S+)", described))
-    assert levels["metadata.version"] == "4.0-IV2"
+    assert levels["metadata.version"] == "4.0-IV3"
     assert levels["kraft.version"] == "1"
     assert run(f"{tool} upgrade --feature share.version=1") == "share.version was upgraded to 1.\n"
     assert "metadata.version can be" in run(f"{tool} upgrade --release-version 4.0 --dry-run")

@@ -21,7 +21,9 @@ EXCEPTIONS_MAX = 5
 
 
 def _in_a_cluster(path: Path) -> ParameterSet:
-    mark = pytest.mark.klamm(controllers=1, brokers=1, config=cases.config(path))
+    # A new Kafka cluster stores its default for this key, so it is part of the recorded output.
+    config = {"min.insync.replicas": "1", **cases.config(path)}
+    mark = pytest.mark.klamm(controllers=1, brokers=1, config=config)
     marks = [mark, pytest.mark.smoke] if path.stem in SMOKE else [mark]
     return pytest.param(path, id=path.stem, marks=marks)
 

@@ -41,7 +41,6 @@ listeners=PLAINTEXT://{self.kafka},CONTROLLER://{quorum}
 advertised.listeners=PLAINTEXT://{advertised or self.kafka}
 controller.listener.names=CONTROLLER
 inter.broker.listener.name=PLAINTEXT
-offsets.topic.replication.factor=1
 offsets.topic.num.partitions=1
 group.initial.rebalance.delay.ms=0
 """

@@ -233,3 +233,9 @@ def test_the_nodes_find_nothing_damaged_or_lost(cluster: Running) -> None:
         assert cluster.metric(BROKER, metric) == 0
     for node in (CONTROLLER, BROKER):
         assert " ERROR " not in cluster.log(node)
+
+
+def test_a_reset_keeps_the_minimum_that_an_old_cluster_must_store(tmp_path: Path) -> None:
+    with running_on_sample(SAMPLES / OLDEST_SAMPLE, tmp_path / "dir") as cluster:
+        cluster.reset()
+        assert describe_configs(cluster, "--broker-defaults") == {"min.insync.replicas": "1"}

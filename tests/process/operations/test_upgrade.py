@@ -22,7 +22,7 @@ from klamm_tools.local_cluster.processes.node_process import python_module
 from tests.baseline import source
 from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
-from tests.process.commands import klamm, run_kafka_command
+from tests.process.commands import kafka_command, klamm, run_kafka_command
 from tests.process.kill_scenarios import EXACTLY_ONCE
 from tests.process.running import Running, running
 from tests.process.workload import ATTEMPT_S, Placed, Workload, read_back
@@ -33,6 +33,8 @@ PARTITIONS = 6
 PROTOCOLS = ("classic", "consumer")
 RECORDS_PER_TRANSACTION = 2_000
 """At most. The application has to keep up with a workload."""
+STORED = {"min.insync.replicas": "2"}
+"""The baseline stores this for the whole cluster. It differs from the default for two replicas."""
 
 
 class Versions:
@@ -142,7 +144,7 @@ def test_a_rolling_upgrade_loses_nothing(tmp_path: Path, versions: Versions, fir
     prepare = partial(source.format_with, versions.baseline)
     with (
         running(
-            tmp_path / "cluster", prepare=prepare, command=versions.command, secure=False
+            tmp_path / "cluster", STORED, prepare=prepare, command=versions.command, secure=False
         ) as cluster,
         ExitStack() as stack,
     ):
@@ -164,9 +166,22 @@ def test_a_rolling_upgrade_loses_nothing(tmp_path: Path, versions: Versions, fir
                 for victim in (node, node.replace("-1", "-2")):
                     kill_while_it_leads(cluster, traffic, victim)
         versions.check(cluster)
+        remove_stored_minimum(cluster)
         traffic.wait_for_progress()
         traffic.check()
         resume_at_each_controller(cluster, token)
+
+
+def remove_stored_minimum(cluster: Running) -> None:
+    """Follow the upgrade steps that replace the stored `min.insync.replicas` with the default."""
+    cluster.fresh_topic("pair", 1, replicas=2)
+    server = cluster.command_options()
+    removal = (*server, "--alter", "--broker-defaults", "--delete-config", "min.insync.replicas")
+    assert run_kafka_command("kafka-configs", *removal)[0] != 0
+    assert cluster.topics("pair")[0].min_insync_replicas == 2
+    kafka_command("kafka-features", *server, "upgrade", "--metadata", "4.0-IV3")
+    kafka_command("kafka-configs", *removal)
+    assert cluster.topics("pair")[0].min_insync_replicas == 1
 
 
 def resume_at_each_controller(cluster: Running, token: str) -> str:

@@ -28,7 +28,7 @@ def begin_transaction(kafka: Cluster, topic: str, value: str) -> Producer:
 
 def test_uncommitted_records_cause_an_error_only_at_a_new_leader(kafka: Cluster) -> None:
     """After its restart, the leader cannot tell them from records that were acknowledged."""
-    kafka.create_topic("orders", replicas=2)
+    kafka.create_topic("orders", replicas=2, min_insync_replicas=2)
     kafka.produce("orders", ORDERS[0])
     leader = kafka.leader("orders")
     with kafka.stopped(follower(kafka, "orders")):

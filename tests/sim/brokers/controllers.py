@@ -68,6 +68,7 @@ class SimulatedControllers:
         self._topics = 0
         self._write(FeatureLevelRecord(name=FORMAT_KEY, level=FORMAT))
         self._write(FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_MAX))
+        self._write(ConfigRecord(ResourceType.BROKER, "", "min.insync.replicas", "1"))
 
     @property
     def image(self) -> MetadataImage:

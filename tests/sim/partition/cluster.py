@@ -66,7 +66,12 @@ class Cluster:
         image = MetadataImage(
             brokers=Map(brokers),
             topics=TopicsImage(Map({TOPIC_ID: topic}), Map({TOPIC: TOPIC_ID})),
-            configs=Map({resource: Map(dict(self.settings.own))}),
+            configs=Map(
+                {
+                    resource: Map(dict(self.settings.own)),
+                    (ResourceType.BROKER, ""): Map({"min.insync.replicas": "1"}),
+                }
+            ),
         )
         for node in self.nodes.values():
             if not node.is_away:

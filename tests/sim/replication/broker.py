@@ -171,7 +171,7 @@ def publish(
     disk: Disk,
     image: PartitionImage | None,
     active: ActiveBrokers,
-    min_insync: int,
+    min_insync: int | None,
 ) -> None:
     """Apply the metadata to a running broker."""
     has_become_active = process.me in active and not process.is_active
@@ -214,7 +214,11 @@ def _forget_former_losses(process: Process) -> None:
 
 
 def _give_role(
-    process: Process, disk: Disk, image: PartitionImage, active: ActiveBrokers, min_insync: int
+    process: Process,
+    disk: Disk,
+    image: PartitionImage,
+    active: ActiveBrokers,
+    min_insync: int | None,
 ) -> None:
     is_same_epoch = process.image is not None and process.image.leader_epoch == image.leader_epoch
     was_offline = process.image is None or process.image.leader == NO_NODE

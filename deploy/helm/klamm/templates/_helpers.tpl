@@ -47,8 +47,8 @@ The settings that all nodes share, as variables of a container. They are in the 
 ConfigMap, so that a pod keeps the settings with which it was created.
 */}}
 {{- define "klamm.settings" -}}
+{{- /* Without the replication factors, a topic that is created before all brokers have registered would get fewer replicas. */}}
 {{- $replicas := min 3 .Values.brokers }}
-{{- $inSync := max 1 (sub $replicas 1) }}
 {{- /* Brokers limit segments to this share of their file system, too, but that may be a whole machine's. */}}
 {{- $segmentBytes := min 0x40000000 (div (include "klamm.volumeBytes" .) 16) }}
 {{- $settings := dict
@@ -56,8 +56,6 @@ ConfigMap, so that a pod keeps the settings with which it was created.
   "default.replication.factor" $replicas
   "offsets.topic.replication.factor" $replicas
   "transaction.state.log.replication.factor" $replicas
-  "min.insync.replicas" $inSync
-  "transaction.state.log.min.isr" $inSync
   "controller.quorum.auto.join.enable" true
 }}
 {{- if eq (int .Values.controllers) 1 }}{{ $_ := set $settings "klamm.quorum.begin.alone" true }}{{ end }}

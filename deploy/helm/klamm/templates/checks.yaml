@@ -78,9 +78,11 @@ is applied. Under `helm template`, `lookup` finds nothing: see volumeClaimTempla
     {{- end }}
   {{- end }}
   {{- $inSync := get $.Values.settings "min.insync.replicas" }}
+  {{- $installedInSync := 0 }}
   {{- range (first .spec.template.spec.containers).env }}
-    {{- if and $inSync (eq .name "KAFKA_MIN_INSYNC_REPLICAS") (ne (int .value) (int $inSync)) }}
-      {{- fail "settings.min.insync.replicas cannot be changed by an upgrade: the metadata has kept it since the first start. Use kafka-configs --entity-type brokers --entity-default" }}
-    {{- end }}
+    {{- if eq .name "KAFKA_MIN_INSYNC_REPLICAS" }}{{ $installedInSync = int .value }}{{ end }}
+  {{- end }}
+  {{- if and $inSync (ne (int $inSync) $installedInSync) }}
+    {{- fail "settings.min.insync.replicas cannot be changed by an upgrade: it counts only at the first start. Use kafka-configs --entity-type brokers --entity-default" }}
   {{- end }}
 {{- end }}

@@ -71,11 +71,8 @@ ME = NodeId(1)
 
 GROUP_KEYS = {
     "offsets_topic_num_partitions": "3",
-    "offsets_topic_replication_factor": "1",
     "group_initial_rebalance_delay_ms": "0",
     "transaction_state_log_num_partitions": "3",
-    "transaction_state_log_replication_factor": "1",
-    "transaction_state_log_min_isr": "1",
 }
 
 

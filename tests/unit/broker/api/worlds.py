@@ -156,7 +156,11 @@ def publish(manager: ReplicaManager, delta: TopicsDelta, image: MetadataImage) -
 
 
 class Replicas:
-    """A ReplicaManager, and the metadata that it got."""
+    """A ReplicaManager, and the metadata that it got.
+
+    The cluster-wide `min.insync.replicas` is the one in `keys`, or else 1, so that a test can
+    commit records without followers.
+    """
 
     def __init__(self, directory: Path, boot_id: str = "", files: Any = None, **keys: str) -> None:
         self.directory = directory
@@ -176,7 +180,11 @@ class Replicas:
             boot_id=boot_id,
         )
         self.manager._context.flusher = InstantFlusher(self.clock)
-        self.image = MetadataImage(brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}))
+        stored = Map({"min.insync.replicas": keys.get("min_insync_replicas", "1")})
+        self.image = MetadataImage(
+            brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}),
+            configs=Map({(ResourceType.BROKER, ""): stored}),
+        )
 
     def hold_flushes(self) -> None:
         """From now on, records stay in memory until the test calls `flush`."""

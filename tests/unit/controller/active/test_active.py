@@ -362,7 +362,7 @@ async def test_the_first_leader_writes_the_metadata_version_once(world: ActiveWo
     image = world.active.metadata.image
     assert image.features["metadata.version"] == METADATA_VERSION_MAX
     assert image.features[FORMAT_KEY] == FORMAT
-    assert dict(image.config(ResourceType.BROKER, "")) == {"min.insync.replicas": "1"}
+    assert not image.config(ResourceType.BROKER, ""), "min.insync.replicas is stored only if set"
     assert image.cluster_uid is not None
     proposals = len(world.quorum.proposals)
     world.quorum.elect(2)

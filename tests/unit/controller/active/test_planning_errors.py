@@ -30,7 +30,6 @@ def plant_bug(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
         return honest(view, topic)
 
     monkeypatch.setattr(partition_leaders, "rules_of", rules_of)
-    monkeypatch.setattr("controller.server.partition_counts.rules_of", rules_of)
 
 
 async def set_poison(controller: WholeController, *, is_set: bool) -> None:

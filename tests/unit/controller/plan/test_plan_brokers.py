@@ -240,13 +240,13 @@ def test_a_controlled_shutdown_moves_leaders_and_keeps_the_last_replica_eligible
 
 
 def test_a_broker_gets_new_replicas_again_once_it_has_stopped() -> None:
-    """Otherwise, no topic with three replicas could be created during a rolling restart."""
     one = NodeId(1)
     view = cluster()
     view = replayed(view, brokers.begin_shutdown(view, view.image.brokers[one]).records)
-    assert one not in [broker.broker_id for broker in usable_brokers(view)]
+    assert [broker.broker_id for broker in usable_brokers(view) if broker.is_stopping] == [one]
     view = replayed(view, brokers.fence(view, (one,)).records)
     assert [broker.broker_id for broker in usable_brokers(view) if broker.fenced] == [one]
+    assert not any(broker.is_stopping for broker in usable_brokers(view))
 
 
 def test_a_stopping_broker_is_not_unfenced_again() -> None:

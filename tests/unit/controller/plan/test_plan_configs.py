@@ -155,7 +155,6 @@ def test_defaults_of_topics_can_be_set_on_brokers(name: str) -> None:
         ("1", "sasl.kerberos.service.name", "x", "INVALID_REQUEST", "Klamm does not support GSSA"),
         ("1", "min.insync.replicas", "2", "INVALID_CONFIG", "Broker-level min.insync.replicas"),
         ("1", "min.insync.replicas", None, "INVALID_CONFIG", "Broker-level min.insync.replicas"),
-        ("", "min.insync.replicas", None, "INVALID_CONFIG", "Cluster-level min.insync.replicas"),
         ("9", "log.retention.ms", "5", "INVALID_REQUEST", "broker '9' does not exist"),
     ],
 )

@@ -32,10 +32,11 @@ End = tuple[int, int]
 
 
 class Cluster:
-    """Three brokers, and a partition that has a replica on each."""
+    """Three brokers, and a partition that has a replica on each. `min.insync.replicas` is 1."""
 
     def __init__(self, replicas: tuple[int, ...] = (1, 2, 3)) -> None:
-        self.view = cluster()
+        minimum = ConfigRecord(ResourceType.BROKER, "", "min.insync.replicas", "1")
+        self.view = replayed(cluster(), [minimum])
         for broker in (1, 2, 3):
             self.register(broker)
             self.unfence(broker)

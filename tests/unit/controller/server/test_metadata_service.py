@@ -18,7 +18,7 @@ from klamm.common.ids import NodeId, Offset
 from klamm.common.persistent_map import Map
 from klamm.config.topic import TopicConfig
 from klamm.config.topic_keys import TOPIC_KEYS
-from klamm.metadata.records import ResourceType
+from klamm.metadata.records import ConfigRecord, ResourceType
 from klamm.quorum_status.survey import OwnView
 from klamm.rpc.status import BadRequestError, CompactedError, from_call
 from klamm.v1 import metadata_pb2 as pb
@@ -28,6 +28,7 @@ from klamm.v1.metadata_pb2_grpc import (
 )
 from tests.deadline import DEADLINE_S
 from tests.unit.controller.fake_quorum import FakeQuorum
+from tests.unit.controller.plan.views import cluster, replayed, with_topic
 from tests.unit.controller.server.fakes import (
     LOCAL,
     FakeMetadata,
@@ -487,6 +488,30 @@ async def test_effective_configs_have_the_source_of_each_value(world: ServedMeta
     assert told["retention.ms"] == ("60000", pb.CONFIG_SOURCE_TOPIC)
     assert told["segment.bytes"] == ("2000000", pb.CONFIG_SOURCE_NODE)
     assert told["cleanup.policy"] == ("delete", pb.CONFIG_SOURCE_DEFAULT)
+
+
+@pytest.mark.parametrize(
+    ("stored", "of_partitions", "of_topic", "source"),
+    [(None, [2, 1], 1, pb.CONFIG_SOURCE_DEFAULT), ("3", [3, 2], 3, pb.CONFIG_SOURCE_NODE)],
+)
+async def test_the_minimum_isr_in_force_is_described(
+    world: ServedMetadata,
+    stored: str | None,
+    of_partitions: list[int],
+    of_topic: int,
+    source: pb.ConfigSource.ValueType,
+) -> None:
+    view = with_topic(cluster(), ((1, 2, 3), (1,), 1), ((1, 2), (1,), 1))
+    view = replayed(view, [ConfigRecord(ResourceType.BROKER, "", "min.insync.replicas", stored)])
+    world.data.set_image(view.image)
+    request = pb.DescribeTopicsRequest(consistency=LOCAL, with_effective_configs=True)
+    (topic,) = (await world.stub.DescribeTopics(request)).topics
+    assert [partition.min_insync_replicas for partition in topic.partitions] == of_partitions
+    assert topic.min_insync_replicas == of_topic
+    effective = pb.EffectiveConfig(name="min.insync.replicas", value=str(of_topic), source=source)
+    assert effective in topic.effective_configs
+    response = await world.stub.DescribeCluster(pb.DescribeClusterRequest(consistency=LOCAL))
+    assert response.under_min_isr_partition_count == sum(minimum > 1 for minimum in of_partitions)
 
 
 async def test_watches_are_limited(world: ServedMetadata, monkeypatch: pytest.MonkeyPatch) -> None:

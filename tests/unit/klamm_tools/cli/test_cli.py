@@ -187,6 +187,7 @@ def test_describe_topics(controllers: FakeControllers, capsys: pytest.CaptureFix
         "offline_reason": "",
         "adding_replicas": [],
         "removing_replicas": [],
+        "min_insync_replicas": 0,
     }
     succeed(controllers, "topics", "describe", "--unavailable-partitions")
     said = capsys.readouterr()
@@ -204,6 +205,9 @@ def test_describe_topics(controllers: FakeControllers, capsys: pytest.CaptureFix
     controllers.topics[0].min_insync_replicas = 9  # Partition 1 has all replicas in sync.
     succeed(controllers, "topics", "describe", "--under-min-isr-partitions")
     assert [row.split()[1] for row in capsys.readouterr().out.splitlines()[1:]] == ["0"]
+    controllers.topics[0].partitions[0].min_insync_replicas = 1  # It overrides the topic's.
+    succeed(controllers, "topics", "describe", "--at-min-isr-partitions")
+    assert [row.split()[1] for row in capsys.readouterr().out.splitlines()[1:]] == ["0", "1"]
     assert run(["topics", "describe", "nope", *HERE], controllers.network()) == 1
     said = capsys.readouterr()
     assert said.out == "", "an empty table was printed"

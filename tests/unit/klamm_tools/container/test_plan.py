@@ -106,7 +106,7 @@ NODES = {
         {},
         f"""process.roles=broker,controller node.id=1 listeners=PLAINTEXT://:9092,CONTROLLER://:9093
         advertised.listeners=PLAINTEXT://localhost:9092 cluster.id={DEFAULT_CLUSTER_ID}
-        log.dirs=/var/lib/klamm transaction.state.log.replication.factor=1""",
+        log.dirs=/var/lib/klamm group.initial.rebalance.delay.ms=0""",
     ),
     "one node behind another published port": (
         "KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:19092",
@@ -122,7 +122,7 @@ NODES = {
     "KRaft, derived listeners": (
         f"{KRAFT} {TWO}",
         {},
-        "listeners=IN://:19092,OUT://:9092,CONTROLLER://:29093 offsets.topic.replication.factor=",
+        "listeners=IN://:19092,OUT://:9092,CONTROLLER://:29093 group.initial.rebalance.delay.ms=",
     ),
     "KRaft, a controller": (
         f"{KRAFT} KAFKA_PROCESS_ROLES=controller",
@@ -150,20 +150,20 @@ NODES = {
         {"/var/lib/kafka": MOUNTED},
         """process.roles=broker node.id=0 cluster.id=found listeners=IN://:19092,OUT://:9092
         controller.quorum.bootstrap.servers=zk:2888,self:2888 log.dirs=/var/lib/kafka/data
-        offsets.topic.replication.factor=""",
+        group.initial.rebalance.delay.ms=""",
     ),
     "Bitnami, ZooKeeper": (
         """KAFKA_CFG_ZOOKEEPER_CONNECT=zk ALLOW_PLAINTEXT_LISTENER=yes
         KAFKA_CFG_ADVERTISED_LISTENERS=PLAINTEXT://localhost:29092""",
         {"/bitnami": MOUNTED},
         """listeners=PLAINTEXT://:9092 node.id=1001 log.dirs=/bitnami/kafka/data
-        offsets.topic.replication.factor=1""",
+        group.initial.rebalance.delay.ms=0 offsets.topic.replication.factor=""",
     ),
     "wurstmeister": (
         f"{ZK} KAFKA_ADVERTISED_HOST_NAME=h KAFKA_ADVERTISED_PORT=9094 KAFKA_BROKER_ID=-1",
         {"/kafka": MOUNTED},
         """listeners=PLAINTEXT://:9092 advertised.listeners=PLAINTEXT://h:9094 node.id=1001
-        log.dirs=/kafka/kafka-logs offsets.topic.replication.factor=1""",
+        log.dirs=/kafka/kafka-logs group.initial.rebalance.delay.ms=0""",
     ),
     "wurstmeister's commands": (
         f"""{ZK} HOSTNAME_COMMAND=echo_h BROKER_ID_COMMAND=echo_5 RACK_COMMAND=echo_r
@@ -226,8 +226,8 @@ def test_zookeeper_connect_turns_on_zookeeper_compatibility() -> None:
 
 def test_zookeepers_image_shows_whose_defaults_an_ambiguous_broker_has() -> None:
     node = planned(f"{ZK} {TWO} KAFKA_LISTENERS=IN://:19092,OUT://:9092")
-    assert started(node)["offsets.topic.replication.factor"] == "1"
-    assert "offsets.topic.replication.factor" not in started(node, is_confluents=True)
+    assert started(node)["group.initial.rebalance.delay.ms"] == "0"
+    assert "group.initial.rebalance.delay.ms" not in started(node, is_confluents=True)
 
 
 def test_an_override_of_zookeeper_connect_beats_the_roles_of_kafkas_own_file() -> None:

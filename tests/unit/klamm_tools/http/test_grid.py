@@ -65,3 +65,12 @@ def test_a_collapsed_topic_is_summarized(isr: list[int], state: str) -> None:
     for in_sync in ([1, 2, 3], isr):
         topic.partitions.add(leader_id=1, replicas=[1, 2, 3], isr=in_sync)
     assert grid.of_topics([topic], BROKERS)[0]["summary"] == f"2 partitions, {state}"
+
+
+def test_each_partition_is_judged_by_its_own_minimum() -> None:
+    topic = pb.Topic(name="orders", min_insync_replicas=1)
+    topic.partitions.add(partition=0, leader_id=1, replicas=[1, 2], isr=[1], min_insync_replicas=1)
+    topic.partitions.add(
+        partition=1, leader_id=1, replicas=[1, 2, 3], isr=[1], min_insync_replicas=2
+    )
+    assert grid.of_topics([topic], BROKERS)[0]["rejecting"] == [1]

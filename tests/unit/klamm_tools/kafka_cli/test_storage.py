@@ -171,7 +171,7 @@ def test_ids_and_versions(capsys: pytest.CaptureFixture[str]) -> None:
     assert one != other
     assert run("version-mapping") == run("feature-dependencies", "-f", "transaction.version=2") == 0
     assert capsys.readouterr().out.splitlines() == [
-        "metadata.version=24 (4.0-IV2)",
+        "metadata.version=25 (4.0-IV3)",
         "transaction.version=2",
         "eligible.leader.replicas.version=1",
         "group.version=1",

@@ -79,7 +79,7 @@ def test_the_configuration_of_each_node_is_valid(directory: Path) -> None:
             broker = BrokerConfig.from_sources(given)
             assert broker.advertised_listeners[0].port == node.port
             assert broker.broker_rack == f"rack-{node.node_id}"
-            assert broker.topic_defaults.min_insync_replicas == 2
+            assert broker.topic_defaults.min_insync_replicas is None
             assert broker.num_partitions == 4
             assert broker.settings.text("log.dir") == "C:\\x"
 
