@@ -1,4 +1,4 @@
-"""Real power cuts: each node has a file system of its own, which the kernel shuts down.
+"""Real power cuts: the kernel shuts down the file systems that hold the nodes' data.
 
 disks.py    such a file system, and the proof that a cut loses what was not synced
 nodes.py    the processes of a cluster on these disks

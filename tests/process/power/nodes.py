@@ -1,4 +1,4 @@
-"""Nodes with both roles, each on a disk of its own, which all lose their power together.
+"""Nodes with both roles, on one disk or on one each, which all lose their power together.
 
 This process must be the first one in namespaces of its own for processes and mounts. Then it can
 kill all others at once, and neither they nor the mounts outlive it.
@@ -19,6 +19,8 @@ from tests.process.server import LOG_TAIL_CHARACTERS, Server
 
 WRITTEN_BACK = 0.0, 0.0, 0.1, 0.5
 """Possible shares of a disk's files that the kernel has written before a cut."""
+FEW_PARTITIONS = "offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3"
+"""The default of 50 would only make each start slower."""
 
 
 class Nodes:
@@ -26,12 +28,12 @@ class Nodes:
 
     def __init__(self, directory: Path, disks: Mapping[int, Disk]) -> None:
         self.disks = disks
-        """By node id."""
+        """By node id. Nodes may share a disk."""
         self._directory = directory
         self._brokers = {node: free_address() for node in disks}
         self._controllers = {node: free_address() for node in disks}
         self._servers = {
-            node: Server(directory, str(node), data=disk.path / "data")
+            node: Server(directory, str(node), data=disk.path / f"data-{node}")
             for node, disk in disks.items()
         }
 
@@ -43,9 +45,8 @@ class Nodes:
         """Where the broker of this node keeps its partitions."""
         return self._servers[node].data / "broker"
 
-    def format(self, settings: Mapping[str, str]) -> None:
-        """All other settings are the defaults, except for the numbers of replicas."""
-        replicas = len(self.disks)
+    def format(self) -> None:
+        """No key about flushing or replication is set, because the defaults must be safe."""
         voters = ",".join(f"{node}@{address}" for node, address in self._controllers.items())
         for node, server in self._servers.items():
             listeners = f"PLAINTEXT://{self._brokers[node]},CONTROLLER://{self._controllers[node]}"
@@ -55,12 +56,9 @@ class Nodes:
                 "listeners": listeners,
                 "controller.listener.names": "CONTROLLER",
                 "controller.quorum.voters": voters,
-                "default.replication.factor": replicas,
-                "offsets.topic.replication.factor": replicas,
-                "min.insync.replicas": min(2, replicas),
-                **settings,
             }
             server.configure(*(f"{key}={value}" for key, value in properties.items()))
+            server.add_properties(*FEW_PARTITIONS)
             server.format()
 
     def start(self) -> None:
@@ -86,7 +84,7 @@ class Nodes:
 
     def cut_power(self, rng: Random) -> None:
         self.kill()
-        for disk in self.disks.values():
+        for disk in dict.fromkeys(self.disks.values()):
             disk.write_back_some(rng, rng.choice(WRITTEN_BACK))
             disk.cut_power()
         # A broker learns from the boot id that its machine has been down.
@@ -105,7 +103,7 @@ class Nodes:
 
 
 @contextmanager
-def formatted_nodes(directory: Path, count: int, settings: Mapping[str, str]) -> Iterator[Nodes]:
+def formatted_nodes(directory: Path, count: int, *, shares_disk: bool) -> Iterator[Nodes]:
     """Nodes in a new directory, which are not started yet.
 
     Raises:
@@ -113,11 +111,11 @@ def formatted_nodes(directory: Path, count: int, settings: Mapping[str, str]) ->
     """
     directory.mkdir()
     with ExitStack() as stack:
-        disks = {
-            node: stack.enter_context(new_disk(directory / f"disk-{node}"))
-            for node in range(1, count + 1)
-        }
-        nodes = Nodes(directory, disks)
+        disks = [
+            stack.enter_context(new_disk(directory / f"disk-{number + 1}"))
+            for number in range(1 if shares_disk else count)
+        ]
+        nodes = Nodes(directory, {index + 1: disks[index % len(disks)] for index in range(count)})
         stack.callback(nodes.kill)
-        nodes.format(settings)
+        nodes.format()
         yield nodes

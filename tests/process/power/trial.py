@@ -3,8 +3,8 @@
 - Every node starts, and every partition gets a leader and a full ISR, without a person.
 - The replicas of each partition are identical, and no record is out of order. None is duplicated,
   unless librdkafka has sent it again in a new producer epoch (docs/explanation/guarantees.md).
-- Records and committed offsets that one in-sync replica had on its disk are there. With
-  `log.flush.interval.messages=1`, that is everything that was acknowledged.
+- Every acknowledged record, committed offset and committed transaction is there, although the last
+  of them were acknowledged just before the cut.
 - Clients can go on.
 
 That also holds if the power is cut during moves of partitions, and just after them.
@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka import KafkaAdminClient
 from kafka import TopicPartition as Partition
@@ -33,6 +33,7 @@ from tests.process.workload import (
     Workload,
     check,
     duplicates_within_an_epoch,
+    placed,
     read_back,
 )
 
@@ -40,8 +41,12 @@ PARTITIONS = 3
 MOVED_PARTITIONS = 8
 """Half of them are moved just before a cut, and the others are on their way."""
 GROUP = "readers"
+PAYMENTS = "payments"
+"""The topic of the transactions, and their transactional id."""
 RECORDS = 100
 """Records that are acknowledged between two steps of a round."""
+LAST_OFFSET = 2
+"""The offset that the group commits just before a cut."""
 LAST_VALUE = 1_000_000_000
 """Is written after a cut. It is larger than the values of a `Workload`."""
 SMALL_SEGMENTS = {"internal.segment.bytes": "8192"}
@@ -52,52 +57,54 @@ WRITES_CHECK_S = 0.002
 
 
 class Trial:
-    def __init__(self, nodes: Nodes, rng: Random, *, flushes_all: bool) -> None:
+    def __init__(self, nodes: Nodes, rng: Random) -> None:
         self._nodes = nodes
         self._rng = rng
-        self._flushes_all = flushes_all
         self._clients: dict[str, Any] = {
             "bootstrap.servers": nodes.bootstrap_servers,
             "reconnect.backoff.max.ms": 500,
             "log_level": 0,
         }
-        self._durable: dict[str, list[Placed]] = {}
+        self._acknowledged: dict[str, list[Placed]] = {}
         """For each topic, the records that no cut may lose."""
+        self._payer: Producer
+        """The transactional producer, which is replaced after each cut."""
 
     def start(self) -> None:
-        self._nodes.start()
-        self._wait_in_sync()
+        """Start the new cluster, and create the topic of the transactions."""
+        self._start_nodes()
+        self._create_topic(PAYMENTS)
+        self._acknowledged[PAYMENTS] = []
+        self._replace_payer()
 
     def run_round(self, *, cuts_twice: bool) -> str:
         """Write, cut the power, and check. `cuts_twice`: again while the nodes recover.
 
         Returns:
-            How many records were lost, for people.
+            What was checked, for people.
 
         Raises:
             AssertionError, TimeoutError: Something above does not hold.
         """
-        topic = f"orders-{len(self._durable)}"
-        admin = AdminClient(self._clients)
-        created = admin.create_topics([NewTopic(topic, PARTITIONS, config=SMALL_SEGMENTS)])
-        created[topic].result(PROCESSES_S)
-        acknowledged, durable_offset = self._write_until_cut(topic)
+        topic = f"orders-{len(self._acknowledged)}"
+        self._create_topic(topic)
+        self._write_until_cut(topic)
         if cuts_twice:
             self._cut_during_recovery()
-        self.start()
+        self._start_nodes()
 
-        lost = len(check(acknowledged, read_back(self._clients, topic, PARTITIONS)).lost)
-        assert self._committed(topic) >= durable_offset, "a flushed offset of the group is lost"
-        self._check_topics()
-        self._check_clients_go_on(topic)
-        return f"{lost} of {len(acknowledged)} acknowledged records lost, none of them flushed"
+        offset = self._committed(topic)
+        assert offset == LAST_OFFSET, f"the group committed {LAST_OFFSET}, but has offset {offset}"
+        self._check_after_cut(topic)
+        kept = f"{len(self._acknowledged[topic])} records, an offset and a transaction"
+        return f"{'two cuts' if cuts_twice else 'one cut'}; kept all of {kept}"
 
     def run_moves(self) -> str:
-        """Write, move partitions whose records are on the disks, cut the power, and check.
+        """Write, move partitions, cut the power, and check.
 
         Returns and raises as `run_round`.
         """
-        topic = f"moved-{len(self._durable)}"
+        topic = f"moved-{len(self._acknowledged)}"
         nodes = list(self._nodes.disks)
         factor = self._rng.randrange(1, len(nodes))
         homes = [self._rng.sample(nodes, factor) for _ in range(MOVED_PARTITIONS)]
@@ -106,23 +113,58 @@ class Trial:
         admin.create_topics([asked])[topic].result(PROCESSES_S)
         with Workload(self._clients, topic, MOVED_PARTITIONS, GIVES_UP_SOON) as workload:
             workload.wait_acknowledged(RECORDS * MOVED_PARTITIONS)
-            durable = workload.acknowledged.copy()
-            self._wait_in_sync()
-            for disk in self._nodes.disks.values():
-                disk.write_back_all()
             moving = self._move(topic, homes)
             self._nodes.cut_power(self._rng)
-        self._durable[topic] = workload.acknowledged if self._flushes_all else durable
-        self.start()
+        self._acknowledged[topic] = workload.acknowledged
+        self._start_nodes()
 
-        acknowledged = workload.acknowledged
-        lost = len(check(acknowledged, read_back(self._clients, topic, MOVED_PARTITIONS)).lost)
+        self._check_after_cut(topic)
+        return f"a cut during {moving} moves; kept all of {len(workload.acknowledged)} records"
+
+    def _start_nodes(self) -> None:
+        self._nodes.start()
+        self._wait_in_sync()
+
+    def _create_topic(self, topic: str) -> None:
+        """Create a topic with the default number of replicas, which must be one on each node."""
+        admin = AdminClient(self._clients)
+        created = admin.create_topics([NewTopic(topic, PARTITIONS, config=SMALL_SEGMENTS)])
+        created[topic].result(PROCESSES_S)
+        replicas: dict[int, list[int]] = {}
+
+        def is_known() -> bool:
+            replicas.update(self._replicas(topic))
+            return bool(replicas)
+
+        self._until(is_known, f"the metadata of {topic}")
+        counts = set(map(len, replicas.values()))
+        assert counts == {len(self._nodes.disks)}, f"by default, {topic} has replicas {replicas}"
+
+    def _check_after_cut(self, topic: str) -> None:
+        self._replace_payer()
         self._check_topics()
         self._check_clients_go_on(topic)
-        return (
-            f"{moving} partitions were on their way; {lost} of {len(acknowledged)} acknowledged "
-            "records lost, none of them flushed"
-        )
+
+    def _replace_payer(self) -> None:
+        """Start a new transactional producer. That waits until the markers of the last transaction
+        are written, without which consumers would not see its records yet."""
+        self._payer = Producer({**self._clients, "transactional.id": PAYMENTS})
+        self._payer.init_transactions(PROCESSES_S)
+
+    def _commit_transaction(self) -> None:
+        """Commit records in all partitions. If the commit succeeds, all were delivered."""
+        acknowledged = self._acknowledged[PAYMENTS]
+
+        def on_delivery(_: KafkaError | None, message: Message) -> None:
+            acknowledged.append(placed(message))
+
+        values = range(len(acknowledged), len(acknowledged) + RECORDS)
+        self._payer.begin_transaction()
+        for value in values:
+            partition = value % PARTITIONS
+            self._payer.produce(PAYMENTS, str(value), partition=partition, on_delivery=on_delivery)
+        self._payer.commit_transaction(PROCESSES_S)
+        assert len(acknowledged) == values.stop
 
     def _move(self, topic: str, homes: list[list[int]]) -> int:
         """Move half of the partitions to brokers that had no replica. Then begin to move the others
@@ -151,7 +193,7 @@ class Trial:
 
     def _check_topics(self) -> None:
         """Also those of earlier rounds."""
-        for topic, durable in self._durable.items():
+        for topic, acknowledged in self._acknowledged.items():
             replicas = self._replicas(topic)
             read = read_back(self._clients, topic, len(replicas))
             are_identical = partial(self._are_identical, topic, replicas)
@@ -160,7 +202,7 @@ class Trial:
                 partition: _batches(self._nodes.log_directory(nodes[0]) / f"{topic}-{partition}")
                 for partition, nodes in replicas.items()
             }
-            report = check(durable, read)
+            report = check(acknowledged, read)
             report.duplicated = duplicates_within_an_epoch(read, logs)
             assert report.clean, f"{topic}: {report}"
 
@@ -170,21 +212,20 @@ class Trial:
         partitions = metadata.topics[topic].partitions
         return {number: partition.replicas for number, partition in partitions.items()}
 
-    def _write_until_cut(self, topic: str) -> tuple[list[Placed], int]:
-        """Returns the acknowledged records, and the last committed offset that is on a disk."""
+    def _write_until_cut(self, topic: str) -> None:
         with Workload(self._clients, topic, PARTITIONS, GIVES_UP_SOON) as workload:
             workload.wait_acknowledged(RECORDS)
-            self._commit(topic, 1)
-            durable = workload.acknowledged.copy()
-            self._wait_in_sync()  # So each replica has them.
-            self._rng.choice(list(self._nodes.disks.values())).write_back_all()
+            self._commit(topic, LAST_OFFSET - 1)
             workload.wait_acknowledged(RECORDS)
-            self._commit(topic, 2)
-            if len(self._durable) == 0 or self._rng.random() < 0.5:
+            is_first_round = list(self._acknowledged) == [PAYMENTS]
+            if is_first_round or self._rng.random() < 0.5:
                 self._wait_for_checkpoints(topic)
+            commit_offset = partial(self._commit, topic, LAST_OFFSET)
+            last_steps: list[Callable[[], None]] = [self._commit_transaction, commit_offset]
+            for step in self._rng.sample(last_steps, len(last_steps)):
+                step()
             self._nodes.cut_power(self._rng)
-        self._durable[topic] = workload.acknowledged if self._flushes_all else durable
-        return workload.acknowledged, 2 if self._flushes_all else 1
+        self._acknowledged[topic] = workload.acknowledged
 
     def _cut_during_recovery(self) -> None:
         disk = self._rng.choice(list(self._nodes.disks.values()))
@@ -208,8 +249,8 @@ class Trial:
         assert errors == [None] * PARTITIONS, f"{topic} takes no more records: {errors}"
 
     def _wait_for_checkpoints(self, topic: str) -> None:
-        """Wait until every broker has saved larger high watermarks, so that it will notice that it
-        has lost committed records."""
+        """Wait until every broker has saved larger high watermarks, which its logs must still
+        reach after the cut."""
 
         def saved(node: int) -> int:
             path = self._nodes.log_directory(node) / HIGH_WATERMARKS
