@@ -5,6 +5,7 @@ These modules are commands. README.md in this directory explains how to run them
     beside_kafka.py     the README's table, and the detailed tables behind it
     small_requests.py   CPU use and latency with single records and waiting consumers
     throughput.py       batches, flushing, consumer groups, transactions and topic creation
+    flushing.py         the cost of flushing before acknowledging, on a fast and a slow disk
     quorum.py           the controllers' changes, reads and watches, also beside etcd
     queues.py           a share group with a backlog, and with a wide topic
     moves.py            how copying replicas over slow links affects a writer
@@ -40,6 +41,8 @@ These modules support the benchmarks:
     groups.py           consumer groups that join and commit
     transactions.py     transactional producers
     turn_loads.py       the clusters and loads of `in_turns.py`
+    flushing_loads.py   the loads of `flushing.py`
+    slow_fsync.py       delays and counts the nodes' fsyncs, with the library in slow_fsync.c
     quorum_servers.py   the quorums of `quorum.py`, and their requests
     load_generator/     the clients of `quorum.py`, in Go
     large_changes.py    large metadata changes, for `longest_steps_kafka.py`

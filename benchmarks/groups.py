@@ -31,6 +31,8 @@ from klamm.protocol.messages.sync_group import SyncGroupRequest, SyncGroupReques
 HEARTBEAT_S = 0.1
 
 VERSIONS = {
+    ApiKey.PRODUCE: 7,
+    ApiKey.DESCRIBE_CONFIGS: 2,
     ApiKey.FIND_COORDINATOR: 4,
     ApiKey.JOIN_GROUP: 5,
     ApiKey.SYNC_GROUP: 3,

@@ -95,7 +95,7 @@ def _concurrently(
     return runner.run(repeat_all())
 
 
-def _client_names() -> list[str]:
+def client_names() -> list[str]:
     """Names that look random, but spread over the coordinators in the same way in every cluster."""
     return [hashlib.sha256(bytes([number])).hexdigest() for number in range(CLIENTS)]
 
@@ -133,7 +133,7 @@ def _commits(setup: Setup) -> Iterator[Cluster]:
     with _brokers(setup) as (nodes, clients), ExitStack() as connections:
         topic = clients.create_topic(PARTITIONS)
         committers = []
-        for group in _client_names():
+        for group in client_names():
             connection = _connect_to_coordinator(setup, nodes, group)
             connections.enter_context(closing(connection))
             committers.append(partial(commit, connection, group))
@@ -148,7 +148,7 @@ def _transactions(setup: Setup) -> Iterator[Cluster]:
     with _brokers(setup) as (nodes, clients), ThreadPoolExecutor(CLIENTS) as threads:
         topic = clients.create_topic(PARTITIONS)
         servers = ",".join(map(nodes.address, BROKERS))
-        producers = threads.map(partial(transactions.new_producer, servers), _client_names())
+        producers = threads.map(partial(transactions.new_producer, servers), client_names())
         operations = [partial(transactions.commit, producer, topic) for producer in producers]
         yield _of_brokers(nodes, work)
 

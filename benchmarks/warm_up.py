@@ -25,7 +25,9 @@ class Processes(Protocol):
     def pids(self) -> Sequence[int]: ...
 
 
-def until_warm(nodes: Processes, results: Results, load: str, is_small: bool) -> Iterator[None]:
+def until_warm(
+    nodes: Processes, results: Results, load: str, is_small: bool, limit_s: float = WARM_UP_S_MAX
+) -> Iterator[None]:
     """Yield until the cluster is warm. The body of the caller's loop applies the load.
 
     Args:
@@ -33,6 +35,7 @@ def until_warm(nodes: Processes, results: Results, load: str, is_small: bool) ->
         results: Gets a remark if the compilers never went quiet.
         load: The name of the load, for that remark.
         is_small: Whether to give up after one short window.
+        limit_s: No further window starts after this time.
     """
     began_s = time.monotonic()
     while True:
@@ -49,7 +52,7 @@ def until_warm(nodes: Processes, results: Results, load: str, is_small: bool) ->
         results.say(f"warming up: {state}")
         if cores < QUIET_CORES:
             return
-        if is_small or took_s >= WARM_UP_S_MAX:
+        if is_small or took_s >= limit_s:
             results.remarks.append(f'{results.system} was not fully warm for "{load}": {state}.')
             return
 

@@ -220,7 +220,7 @@ class Client:
         written = []
         for chunk in _chunks(partitions, PARTITIONS_PER_REQUEST):
             try:
-                response = await self._send(broker, _produce_request(chunk))
+                response = await self._send(broker, produce_request(chunk))
             except OSError:
                 break
             for topic in response.responses:
@@ -262,7 +262,8 @@ class Client:
             raise TimeoutError(message) from None
 
 
-def _produce_request(partitions: Iterable[Partition]) -> ProduceRequest:
+def produce_request(partitions: Iterable[Partition]) -> ProduceRequest:
+    """A request with acks=all, and with one small record for each partition."""
     now_ms = int(time.time() * 1_000)
     batch = build_batch(
         [NewRecord(bytes(10))], base_offset=Offset(0), leader_epoch=Epoch(-1), timestamp_ms=now_ms

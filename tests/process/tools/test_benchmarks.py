@@ -17,7 +17,7 @@ COMMANDS = sorted(
     if '__name__ == "__main__"' in path.read_text() and path.stem != "counted_broker"
 )
 """Found in the directory, so that a new benchmark cannot be left out."""
-NEED_TOOLS = ("moves", "quorum", "replays")
+NEED_TOOLS = ("flushing", "moves", "quorum", "replays")
 """These need special tools or root. They are skipped if they report that something is missing."""
 
 Table = list[list[str]]
