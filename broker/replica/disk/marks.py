@@ -82,7 +82,7 @@ class Marks:
         """
         path = self._path(name, topic_id, mark)
         self._files.open(path).close()
-        if mark is Mark.LOST:  # After a power failure, every log counts as perhaps lost anyway.
+        if mark is not Mark.RECREATED:  # Recovery is about to remove the other evidence.
             self._files.sync_directory(path.parent)
         self._remember(name, path)
 

@@ -1,6 +1,7 @@
 """What a broker reports after its machine has gone down: nothing, unless records may be gone."""
 
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -8,8 +9,10 @@ from broker.replica.disk.last_use import BOOT_ID
 from broker.replica.follower import PartitionResponse
 from klamm.common.ids import NO_NODE, Epoch, Offset
 from klamm.storage.record_batch import assign_offsets
+from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
 from tests.unit.broker.replica.brokers import append
+from tests.unit.broker.replica.disks import DATA, start
 
 NOTHING: list[tuple[int, None, bool]] = []
 PERHAPS_LOST = [(0, None, True)]
@@ -68,6 +71,25 @@ async def test_an_unflushed_write_may_be_torn(tmp_path: Path, tail: str, expecte
     segment_of(tmp_path).write_bytes(torn[tail])
     assert await reports_at_start(tmp_path) == expected
     assert segment_of(tmp_path).read_bytes() == flushed
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_a_second_power_failure_does_not_hide_a_damaged_tail(seed: int) -> None:
+    """Recovery cuts off a batch that may have been acknowledged, before anybody knows of that."""
+    files = SimFiles()
+    files.make_directory(DATA)
+    replicas = await start(files, "monday")
+    replicas.publish(partition_image(replicas=(ME, TWO), isr=(ME,)))
+    await replicas.manager.save_log_starts()
+    append(replicas, b"precious")
+    files.crash(Random(seed))
+    ((path, data),) = (item for item in files.durable().items() if item[0].suffix == ".log")
+    files.damage(path, data.index(b"precious"), 1)
+    await start(files, "tuesday")
+    files.crash(Random(seed))
+    replicas = await start(files, "wednesday")
+    replicas.publish(partition_image(replicas=(ME, TWO), leader=NO_NODE))
+    assert replicas.losses.reported == PERHAPS_LOST
 
 
 async def test_a_disk_that_has_lied_about_fsync_is_reported(tmp_path: Path) -> None:
