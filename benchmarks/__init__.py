@@ -4,7 +4,7 @@ These modules are commands. README.md in this directory explains how to run them
 
     beside_kafka.py     the README's table, and the detailed tables behind it
     small_requests.py   CPU use and latency with single records and waiting consumers
-    throughput.py       batches, flushing, consumer groups, transactions and topic creation
+    throughput.py       batches, consumer groups, transactions and topic creation
     flushing.py         the cost of flushing before acknowledging, on a fast and a slow disk
     quorum.py           the controllers' changes, reads and watches, also beside etcd
     queues.py           a share group with a backlog, and with a wide topic

@@ -1,4 +1,4 @@
-"""Measure batches, flushing, consumer groups, transactions and topic creation in Klamm and Kafka.
+"""Measure batches, consumer groups, transactions and topic creation in Klamm and Kafka.
 
     python -m benchmarks.throughput
 
@@ -6,8 +6,8 @@ Each system runs three controllers and three brokers, and is warmed up with each
 load is measured. Records have three replicas and are sent with acks=all. The client is librdkafka,
 except for plain fetches, joins and offset commits, where the client would be the bottleneck.
 
-The cost of flushing is that of the topic setting flush.messages=1. It depends on the disk of
-TMPDIR, which all nodes share. At the end, coordinators are killed while a client is using them.
+Klamm flushes before it acknowledges, so its figures depend on the disk of TMPDIR, which all nodes
+share. At the end, coordinators are killed while a client is using them.
 """
 
 import asyncio
@@ -41,7 +41,6 @@ INTERNAL_TOPICS = ("__consumer_offsets", "__transaction_state")
 
 # The amount of work in one round. The last three are per client.
 MEGABYTES = 400
-SINGLE_RECORDS = 400
 COMMITS = 500
 TRANSACTIONS = 80
 TOPICS = 40
@@ -62,8 +61,6 @@ GROUP_FAILOVER = Row(
     "a group's coordinator is killed, until all partitions are read and committed again"
 )
 TRANSACTION_FAILOVER = Row("a transaction's coordinator is killed, until the next commit")
-FLUSHED_RATE = Row("flushing every batch: throughput, relative to the default", Unit.PERCENT)
-FLUSHED_LATENCY = Row("flushing every batch: latency, relative to the default", Unit.PERCENT)
 ROWS = (
     TOPIC,
     TOPIC_RATE,
@@ -77,8 +74,6 @@ ROWS = (
     TRANSACTION_RATE,
     GROUP_FAILOVER,
     TRANSACTION_FAILOVER,
-    FLUSHED_RATE,
-    FLUSHED_LATENCY,
 )
 
 CoordinatedClient = Callable[[str, str], AbstractContextManager[tuple[int, Callable[[], None]]]]
@@ -102,7 +97,6 @@ class Run:
         with records.new_topic(self._settings) as topic:
             measure("transactions", self._is_small, partial(self._transactions, topic))
             measure("groups", self._is_small, partial(self._groups, topic))
-        measure("flushing", self._is_small, self._flushing)
         measure("batches", self._is_small, self._batches)
         measure("creating topics", self._is_small, self._topics)
         for _ in command.rounds(self._is_small):
@@ -122,21 +116,6 @@ class Run:
                 if size in FETCH:
                     rates[FETCH[size]] = asyncio.run(records.fetch(settings, topic, size))
         return rates
-
-    def _flushing(self) -> dict[Row, float]:
-        def measure(configs: dict[str, str]) -> tuple[float, float]:
-            with records.new_topic(self._settings, configs) as topic:
-                return (
-                    records.latency_s(self._settings, topic, SINGLE_RECORDS // self._divisor),
-                    records.produce(self._settings, topic, 1_000, MEGABYTES // self._divisor),
-                )
-
-        latency_s, rate = measure({})
-        flushed_latency_s, flushed_rate = measure({"flush.messages": "1"})
-        return {
-            FLUSHED_RATE: 100 * flushed_rate / rate,
-            FLUSHED_LATENCY: 100 * flushed_latency_s / latency_s,
-        }
 
     def _groups(self, topic: str) -> dict[Row, float]:
         broker = self._nodes.address(BROKERS[0])

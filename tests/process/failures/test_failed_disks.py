@@ -79,19 +79,14 @@ def test_a_broker_exits_when_its_disk_fails_and_writes_go_on(
     assert stored(cluster) == set("abcdefghijkl")
 
 
-@pytest.mark.may_skip
-def test_after_all_disks_have_failed_when_idle_the_longest_logs_lead(
+def test_after_all_disks_have_failed_no_acknowledged_record_is_missing(
     cluster: Running, disks: dict[str, Disk]
 ) -> None:
-    """Only the last broker to return has the records on its disk."""
     produce(cluster, *"abcdefghijkl")
-    disks["broker-3"].write_back_all()
     for disk in disks.values():
         disk.fail()
     for broker in BROKERS:
         wait_for_exit(cluster, broker)
-        if "reboot the machine" in cluster.log(broker):
-            pytest.skip("this machine is too busy: a broker's last second ended without a response")
     for broker in BROKERS:
         disks[broker].mount_again()
         cluster.start_node(broker)

@@ -57,7 +57,7 @@ async def test_the_fsyncs_of_a_flush(tmp_path: Path) -> None:
     counts = []
     for sequence in range(SAVE_INTERVAL_RECORDS + 1):
         produce(replicas.partition(), sequence)
-        with mock.patch("os.fsync") as fsync:
+        with mock.patch("klamm.storage.files._sync") as fsync:
             await recovery_points._checkpoint(replicas.partition(), replicas.manager._log_directory)
         counts.append(fsync.call_count)
     assert 1 < counts[0] <= 5
