@@ -2,15 +2,14 @@
 
 The sentences are in docs/development/replication-promise.md. The search of short histories
 (`tests.sim.replication`) and the simulator of brokers (`tests.sim.brokers`) both tell a `Ledger`
-what an observer can see, and it says which records a leader may not lack:
+what an observer can see, and it says which records a leader may not lack.
 
-    committed ──an in-sync replica flushes it──▶ flushed ──a flush interval passes──▶ old
-    may be lost                                  owed, with two exceptions            owed
-
-With `log.flush.interval.messages=1` the flush interval is zero, so a record is old at once.
+Every committed record is owed at once, and a power failure excuses nothing. The exceptions need a
+person's election, a replaced disk, or a disk that *forgets*: one that lies about fsync, or was last
+written by the released version (commit 6beb3b15), which acknowledged records from memory.
 
 The search sees every step, so it also knows which complete replicas the faults have `Spared`. While
-there is one, every committed record is owed, however young, and there is no exception.
+there is one, there is no exception.
 
 All values here are immutable, so that a search can compare them.
 """
@@ -29,8 +28,9 @@ Records = Container[Record]
 class Promise(Enum):
     """The parts of the promise. Each value says how that part is broken."""
 
-    OLD_RECORDS = "a committed record is lost that was older than one flush interval"
-    FLUSHED_RECORDS = "a committed record is lost that an in-sync replica had flushed"
+    RECORDS = "a committed record is lost"
+    RECOVERY = "a record that a disk has forgotten is lost, although an active broker had it"
+    REBOOTS = "a power failure that has taken no flushed record is reported as a loss"
     SPARED_RECORDS = "a committed record is lost although a complete replica was spared"
     JOINING = "a replica joins the ISR without a committed record"
     OLD_DISKS = "an older or emptied disk leads without a person, and lacks another's records"
@@ -53,10 +53,8 @@ class Debt(NamedTuple):
     """A committed record, and what has happened to it since."""
 
     record: Record
-    flushed_by: frozenset[NodeId] = frozenset()
-    """The brokers that have had it on their disks while they were in sync."""
-    is_old: bool = False
-    """It was committed more than one flush interval ago."""
+    is_forgotten: bool = False
+    """A disk has forgotten it, so that it may depend on an unclean recovery."""
     is_excused: bool = False
     """A fault has come at a moment that the promise names as an exception."""
 
@@ -68,7 +66,7 @@ class Ledger(NamedTuple):
     replaced: frozenset[NodeId] = frozenset()
     """The brokers that have got an older or emptied disk, and have not caught up since."""
     lost: frozenset[Record] = frozenset()
-    """The committed records that a leader has lacked, as an exception or a young age allows."""
+    """The committed records that a leader has lacked, as an exception allows."""
 
     def on_committed(self, records: Sequence[Record]) -> Self:
         """These records are below the leader's high watermark."""
@@ -76,81 +74,52 @@ class Ledger(NamedTuple):
         new = (Debt(record) for record in records if record not in known)
         return self._replace(debts=(*self.debts, *new))
 
-    def on_flushed(self, broker: NodeId, records: Records) -> Self:
-        """This broker is in sync, and has these records on its disk."""
-        debts = (
-            debt._replace(flushed_by=debt.flushed_by | {broker})
-            if broker not in debt.flushed_by and debt.record in records
-            else debt
-            for debt in self.debts
-        )
-        return self._replace(debts=tuple(debts))
-
-    def on_aged(self, records: Records) -> Self:
-        """These records were committed more than one flush interval ago, and no power has failed
-        since a leader was last seen to have them."""
-        debts = (
-            debt._replace(is_old=True) if debt.record in records else debt for debt in self.debts
-        )
-        return self._replace(debts=tuple(debts))
-
-    def on_replicas_dropped(self, dropped: Collection[NodeId]) -> Self:
-        """A move to fewer replicas, or a cancellation, has removed replicas while no other one got
-        in sync. That is the exception "fewer replicas": what only they had flushed is not owed.
-        It may be of any age if a remaining broker has just lost its disk."""
-        debts: list[Debt] = []
-        for debt in self.debts:
-            others = debt.flushed_by - set(dropped)
-            is_excused = debt.is_excused or bool(self.replaced and not others)
-            debts.append(debt._replace(flushed_by=others, is_excused=is_excused))
-        return self._replace(debts=tuple(debts))
-
-    def on_moved(self, dropped: Collection[NodeId], later: Records) -> Self:
-        """A move has removed replicas, because a new one has got in sync. That is the exception
-        "the last moment of a move": the `later` records came after the new replica's backlog, so
-        it does not count that the removed replicas had flushed them."""
-        debts = (
-            debt._replace(flushed_by=debt.flushed_by - set(dropped))
-            if debt.record in later
-            else debt
-            for debt in self.debts
-        )
-        return self._replace(debts=tuple(debts))
-
-    def on_power_failure(
-        self, serving: Collection[NodeId], contradicted: Records = (), backlog: Records = ()
-    ) -> Self:
-        """One or more machines lose power. This excuses some losses, until a leader is seen.
+    def on_forgotten(self, taken: Records, rescued: Records) -> Self:
+        """Disks forget records in a power failure.
 
         Args:
-            serving: The brokers that run and are not fenced. If the processes of all complete
-                replicas have been killed, only those that were so already then. The exception "a
-                broker that was down": a young record is not owed if only others had flushed it.
-            contradicted: The exception "a deposed leader that has just returned": the committed
-                records that follow a place where another log has an uncommitted record with a
-                later leader epoch, if its broker is not fenced, or was not when a complete replica
-                failed.
-            backlog: The exception "a recovered leader that is still flushing": the records that a
-                leader from outside the ISR has had no time to flush yet. They count as young.
+            taken: The records that any of these disks has lost.
+            rescued: Those that are still on the disk of a broker that ran and was not fenced. The
+                others may be lost, which includes the exception "a broker that was down".
+        """
+        debts: list[Debt] = []
+        for debt in self.debts:
+            if debt.record in taken:
+                is_excused = debt.is_excused or debt.record not in rescued
+                debts.append(Debt(debt.record, is_forgotten=True, is_excused=is_excused))
+            else:
+                debts.append(debt)
+        return self._replace(debts=tuple(debts))
+
+    def on_exception(self, records: Records) -> Self:
+        """These records may be lost, until a leader is seen to have them. The observers use this
+        for two exceptions:
+
+        - "A deposed leader that has just returned", if there is an unclean recovery: the committed
+          records that follow a place where another log has an uncommitted record with a later
+          leader epoch, if its broker is not fenced, or was not when a complete replica failed.
+        - "A recovered leader that is still flushing": the records that a leader from outside the
+          ISR has had no time to flush before a power failure.
         """
         debts = (
-            debt._replace(is_excused=True)
-            if debt.record in contradicted
-            or ((not debt.is_old or debt.record in backlog) and debt.flushed_by.isdisjoint(serving))
-            else debt
+            debt._replace(is_excused=True) if debt.record in records else debt
             for debt in self.debts
         )
         return self._replace(debts=tuple(debts))
+
+    def on_replicas_dropped(self) -> Self:
+        """A move or its cancellation has removed replicas. That is the exception "fewer replicas":
+        they may have had the only copies of what another disk has just lost."""
+        at_risk = {debt.record for debt in self.debts if debt.is_forgotten or self.replaced}
+        return self.on_exception(at_risk)
 
     def on_disk_replaced(self, broker: NodeId, kept: Records) -> Self:
         """A broker gets an older or emptied disk. `kept` are the records that any disk or page
-        cache still has afterwards; no replication can save the others."""
-        debts: list[Debt] = []
-        for debt in self.debts:
-            if debt.record in kept:
-                others = debt.flushed_by - {broker}
-                debts.append(debt._replace(flushed_by=others, is_old=debt.is_old and bool(others)))
-        return self._replace(debts=tuple(debts), replaced=self.replaced | {broker})
+        cache still has afterwards; no replication can save the others. This disk may also have
+        been the one that rescued a forgotten record."""
+        debts = tuple(debt for debt in self.debts if debt.record in kept)
+        ledger = self._replace(debts=debts, replaced=self.replaced | {broker})
+        return ledger.on_exception({debt.record for debt in debts if debt.is_forgotten})
 
     def on_caught_up(self, broker: NodeId) -> Self:
         """A follower has got in sync."""
@@ -188,16 +157,14 @@ class Ledger(NamedTuple):
             details = f"broker {leader} leads without {debt.record}"
             if leader in self.replaced and debt.record in elsewhere:
                 raise BrokenPromiseError(Promise.OLD_DISKS, details)
-            if debt.is_old:
-                raise BrokenPromiseError(Promise.OLD_RECORDS, details)
-            if debt.flushed_by:
-                raise BrokenPromiseError(Promise.FLUSHED_RECORDS, details)
+            broken = Promise.RECOVERY if debt.is_forgotten else Promise.RECORDS
+            raise BrokenPromiseError(broken, details)
         return self._replace(debts=tuple(debts), replaced=self.replaced - {leader}, lost=lost)
 
 
 class Spared(NamedTuple):
-    """Which complete replicas no fault has harmed. A power failure, a failed log, and a failed or
-    replaced disk harm a replica; kills, stops and fencing do not.
+    """Which complete replicas no fault has harmed. A failed log, a replaced disk and a disk that
+    forgets harm a replica; kills, stops, fencing, power failures and failed disks do not.
 
     It does not read the controllers' list of eligible replicas, which is among the things to check.
     """

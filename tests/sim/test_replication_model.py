@@ -16,6 +16,7 @@ from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, NO_NODE, NodeId
 from klamm.metadata.image import TopicImage
 from klamm.storage.records import NewRecord
+from tests.sim.brokers import released
 from tests.sim.brokers.broker import SimBroker, new_disk
 from tests.sim.brokers.client import Client
 from tests.sim.brokers.world import BROKERS, BrokersWorld, FaultProfile, Scenario
@@ -37,8 +38,8 @@ class State(NamedTuple):
     """The leader's committed records. Each is the index of the event that has written it."""
 
 
-def states_of_model(history: History, min_insync: int) -> list[State]:
-    world = World(Settings(BROKERS, min_insync, flushes_each_batch=False))
+def states_of_model(history: History, min_insync: int, *, is_released: bool) -> list[State]:
+    world = World(Settings(BROKERS, min_insync, is_released=is_released))
     written_by: dict[tuple[int, int], int] = {}
     states = []
     for index, event in enumerate(history):
@@ -72,12 +73,15 @@ class _KeepsNothing(Random):
 class RealBrokers(Scenario):
     """Runs a history, and compares the state after each event with the model's."""
 
-    def __init__(self, world: BrokersWorld, history: History, min_insync: int) -> None:
+    def __init__(
+        self, world: BrokersWorld, history: History, min_insync: int, *, is_released: bool
+    ) -> None:
         super().__init__(world)
         world.network.is_slow = False
         world.settings["log_flush_offset_checkpoint_interval_ms"] = str(NEVER_MS)
         self._history = history
         self._min_insync = min_insync
+        self._is_released = is_released
 
     def create_topics(self) -> None:
         self.world.controllers.create_topic(NAME, 1, {"min.insync.replicas": str(self._min_insync)})
@@ -93,7 +97,7 @@ class RealBrokers(Scenario):
         for broker in self.world.brokers.values():
             broker.is_supervised = False
             broker.files.write_back()
-        expected = states_of_model(self._history, self._min_insync)
+        expected = states_of_model(self._history, self._min_insync, is_released=self._is_released)
         for index, event in enumerate(self._history):
             await self._apply(index, event)
             await asyncio.sleep(REST_S)
@@ -129,11 +133,11 @@ class RealBrokers(Scenario):
                 broker.stop()
             case "die":
                 broker.end()
-            case "flush":
-                broker.files.write_back()
             case "power" | "blackout":
                 broker.files.crash(_KeepsNothing(0), is_ordered=True)
                 broker.end(power_lost=True)
+                if self._is_released:
+                    released.forget(broker, _KeepsNothing(0))
             case "empty":
                 broker.replace_disk()
             case "new-disk":
@@ -171,17 +175,18 @@ HISTORIES = {
         "stop 1, commit, stop 2, die 3, empty 3, serve 3, serve 2",
         State(2, [1]),
     ),
-    "a blackout": (
-        2,
-        "commit, flush 2, commit, blackout, serve 1, serve 2, serve 3",
-        State(2, [0]),
+    "a blackout": (2, "commit, commit, blackout, serve 3, serve 2, serve 1", State(3, [0, 1])),
+    "a broker that was down": (
+        1,
+        "stop 3, commit, stop 1, power 2, serve 2, commit, serve 1",
+        State(2, [1, 5]),
     ),
-    "the longest log is down": (
+    "released: the longest log is down": (
         1,
         "stop 3, commit, stop 1, power 2, serve 1, stop 1, serve 2, serve 1",
         State(1, [1]),
     ),
-    "a broker that was down": (
+    "released: a broker that was down": (
         1,
         "stop 3, commit, stop 1, power 2, serve 2, commit, serve 1",
         State(2, [5]),
@@ -195,20 +200,23 @@ HISTORIES = {
     "a failed disk": (
         1,
         "stop 3, commit, stop 2, commit, fail-disk 1, serve 2, serve 1",
-        State(2, [1]),
+        State(1, [1, 3]),
     ),
 }
-"""`min.insync.replicas`, the events, and the state at the end."""
+"""`min.insync.replicas`, the events, and the state at the end. In the histories that are called
+"released", the brokers run the released version."""
 
 
 @pytest.mark.parametrize("name", HISTORIES)
 def test_the_model_and_real_brokers_have_the_same_leader_and_records(name: str) -> None:
     min_insync, text, last_state = HISTORIES[name]
     history = histories.parse(text)
-    assert states_of_model(history, min_insync)[-1] == last_state
+    is_released = name.startswith("released")
+    assert states_of_model(history, min_insync, is_released=is_released)[-1] == last_state
 
     async def main(loop: SimulatedLoop) -> None:
         world = BrokersWorld(loop)
-        await world.run(RealBrokers(world, history, min_insync), FaultProfile, rounds=0)
+        scenario = RealBrokers(world, history, min_insync, is_released=is_released)
+        await world.run(scenario, FaultProfile, rounds=0)
 
     run(0, main)

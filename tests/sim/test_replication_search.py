@@ -11,20 +11,22 @@ import pytest
 from controller.plan import brokers
 from klamm.common.ids import NO_NODE, NodeId
 from tests.sim.planting import planted
-from tests.sim.promise import Ledger, Promise
+from tests.sim.promise import Ledger
 from tests.sim.replication import histories, search
 from tests.sim.replication.histories import ONE, PREPARED, THREE, TWO
-from tests.sim.replication.mutants import BY_EPOCH_FIRST, PLANTED, Planted
+from tests.sim.replication.mutants import BY_EPOCH_FIRST, PLANTED, UNFLUSHED, Planted
 from tests.sim.replication.world import Settings, World, records_of
 
 pytestmark = pytest.mark.slow
 
-DEFAULTS = Settings((ONE, TWO, THREE), 1, flushes_each_batch=False)
-DURABLE = Settings((ONE, TWO, THREE), 2, flushes_each_batch=True)
+DEFAULTS = Settings((ONE, TWO, THREE), 2)
+ALONE = Settings((ONE, TWO, THREE), 1)
+"""The leader may commit records alone."""
+RELEASED = Settings((ONE, TWO, THREE), 1, is_released=True)
 SEEDS = 50
 
 CATCHING_UP = "stop 3, stop 1, commit, wait, serve 1, fetch 1, power 2, fence 2, report 1"
-"""Broker 1 has an old record only in memory, and will be elected when broker 2 is back."""
+"""Broker 1 has a committed record only in memory, and will be elected when broker 2 is back."""
 
 LATE_REPORT = "commit, stop 3, serve 3, fence 2, fail-log 1, fence 1"
 """The last leader is fenced before the report of its failed log arrives."""
@@ -37,8 +39,9 @@ def assert_no_finding(result: search.Result) -> None:
 
 @pytest.mark.parametrize("start", PREPARED)
 def test_no_short_history_breaks_the_promise(start: str) -> None:
-    """Two events with the defaults, and one with all other settings."""
-    for depth, settings in ((2, [DEFAULTS]), (1, search.SETTINGS)):
+    """Two events with one of the settings, and one with all others."""
+    deeper = RELEASED if start in search.RECOVERIES else ALONE
+    for depth, settings in ((2, [deeper]), (1, search.SETTINGS)):
         for _, _, result in search.search_all(depth, [start], settings):
             assert result.states > 5
             assert_no_finding(result)
@@ -56,43 +59,43 @@ def test_no_history_breaks_the_promise_at_full_depth(start: str, settings: Setti
 @pytest.mark.parametrize(
     ("settings", "history"),
     [
-        (DEFAULTS, "commit, stop 2, power 3, empty 1"),
-        (DEFAULTS, f"{PREPARED['proposing']}, fetch 2, isr, die 1, die 2"),
-        (DEFAULTS, f"{PREPARED['proposing']}, empty 3, serve 3, isr, die 1, die 2"),
-        (DURABLE, "commit, wait, stop 1, stop 2, stop 3, new-disk 3, start 3"),
-        (DEFAULTS, f"{LATE_REPORT}, fail-disk 1"),
-        (DEFAULTS, f"{LATE_REPORT}, report 1, power 1"),
-        (DEFAULTS, f"{PREPARED['followers away']}, fail-log 3, fence 3, report 3, restore 3"),
-        (DEFAULTS, f"{CATCHING_UP}, fail-disk 1, serve 2"),
-        (DEFAULTS, f"{CATCHING_UP.removesuffix(', report 1')}, fail-disk 1, serve 2"),
-        (DEFAULTS, "commit, wait, move 2 3 4, catch-up 4, new-disk 4, move 4"),
-        (DEFAULTS, "commit, stop 2, flush 1, power 3, empty 1, serve 1, serve 3"),
-        (DEFAULTS, "commit, wait, blackout, new-disk 2, move 2, start 2, move 2 3 4"),
-        (DEFAULTS, f"{PREPARED['after an unclean election']}, commit, fence 1, serve 2, power 3"),
-        (DEFAULTS, f"{CATCHING_UP}, kill 1, serve 2, blackout, fence 2"),
-        (DEFAULTS, f"{CATCHING_UP}, kill 1, serve 2, fence 1, blackout, fence 2"),
-        (DEFAULTS, "stop 1, commit, wait, stop 3, serve 1, fetch 1, die 2, kill 1, elect, power 1"),
-        (DEFAULTS, f"{PREPARED['diverged']}, elect, append, checkpoint 1, power 1"),
+        (RELEASED, "commit, stop 2, power 3, empty 1"),
+        (RELEASED, f"{PREPARED['proposing']}, fetch 2, isr, die 1, die 2"),
+        (RELEASED, f"{PREPARED['proposing']}, empty 3, serve 3, isr, die 1, die 2"),
+        (DEFAULTS, "commit, wait, stop 1, stop 2, stop 3, new-disk 3, start 3"),
+        (ALONE, f"{LATE_REPORT}, fail-disk 1"),
+        (RELEASED, f"{LATE_REPORT}, report 1, power 1"),
+        (RELEASED, f"{PREPARED['followers away']}, fail-log 3, fence 3, report 3, restore 3"),
+        (RELEASED, "commit, wait, move 2 3 4, catch-up 4, new-disk 4, move 4"),
+        (RELEASED, "commit, stop 2, flush 1, power 3, empty 1, serve 1, serve 3"),
+        (RELEASED, "commit, wait, blackout, new-disk 2, move 2, start 2, move 2 3 4"),
+        (RELEASED, f"{PREPARED['after an unclean election']}, commit, fence 1, serve 2, power 3"),
+        (RELEASED, f"{CATCHING_UP}, kill 1, serve 2, blackout, fence 2"),
+        (RELEASED, f"{CATCHING_UP}, kill 1, serve 2, fence 1, blackout, fence 2"),
+        (RELEASED, "stop 1, commit, wait, stop 3, serve 1, fetch 1, die 2, kill 1, elect, power 1"),
+        (RELEASED, f"{PREPARED['diverged']}, elect, append, checkpoint 1, power 1"),
         (
-            DEFAULTS._replace(min_insync=2),
+            RELEASED._replace(min_insync=2),
             f"{PREPARED['diverged']}, wait, commit, checkpoint 1, blackout",
         ),
         (
-            DEFAULTS._replace(min_insync=2),
+            RELEASED._replace(min_insync=2),
             f"{PREPARED['after an unclean election']}, stop 1, start 2, commit, blackout",
         ),
         (
-            DEFAULTS._replace(replicas=(ONE,)),
+            RELEASED._replace(replicas=(ONE,)),
             "stop 1, blackout, move 2 3 4, elect, serve 2, cancel",
         ),
         (
-            Settings((ONE,), 1, flushes_each_batch=True),
+            Settings((ONE,), 1),
             "move 2 3 4, die 3, fence 4, commit, fence 1, new-disk 2, serve 2, cancel, move 2 3 4",
         ),
     ],
 )
 def test_histories_that_a_deeper_search_has_found(settings: Settings, history: str) -> None:
-    assert search.run(settings, histories.parse(history)) is None
+    for is_released in (False, True):
+        either = settings._replace(is_released=is_released)
+        assert search.run(either, histories.parse(history)) is None
 
 
 @pytest.mark.smoke
@@ -119,15 +122,29 @@ def test_the_search_finds_a_planted_bug(bug: Planted) -> None:
     assert_no_finding(without_bug)
 
 
+@pytest.mark.parametrize("bug", UNFLUSHED, ids=lambda bug: bug.mutant.name.replace(" ", "-"))
+def test_long_histories_find_a_record_that_is_acknowledged_from_memory(bug: Planted) -> None:
+    result = search.Result()
+    with planted(bug.mutant):
+        for seed in range(search.WALKS):
+            search.walk(seed, result)
+            if bug.promise in result.findings:
+                break
+    assert bug.promise in result.findings
+
+
 def test_a_finding_is_shortened_and_told_in_words() -> None:
     bug = PLANTED[0]
+    history = histories.parse("commit, stop 2, wait, stop 3, append, power 1")
     with planted(bug.mutant):
-        ((_, _, result),) = search.search_all(bug.depth, [bug.start], [bug.settings])
-        lines = str(search.shorten(result.findings[Promise.OLD_RECORDS])).splitlines()
-    assert [line.strip() for line in lines[3:]] == [
-        "3. a move to broker 4 begins",
-        "4. broker 4 catches up",
-        "5. broker 4 loses power",
+        error = search.run(bug.settings, history)
+        assert error is not None
+        lines = str(search.shorten(search.Finding(bug.settings, history, error))).splitlines()
+    assert [line.strip() for line in lines[1:]] == [
+        "1. broker 2 is stopped",
+        "2. broker 3 is stopped",
+        "3. the leader appends a record",
+        "4. broker 1 loses power",
         "Then all brokers come back.",
     ]
 
@@ -145,65 +162,69 @@ def loses_records(settings: Settings, text: str) -> bool:
 
 
 TWO_LEADERS_DIE = (
-    "stop 3, append, die 1, append, die 2, serve 1, serve 3, catch-up 3"  # Figure 8 of Raft.
+    "stop 3, append, flush 1, die 1, append, flush 2, die 2, serve 1, serve 3, catch-up 3"
 )
+"""Figure 8 of Raft."""
+
+RECOVERED = "stop 3, stop 1, commit, wait, serve 1, fetch 1, forget 2, fence 2, report 1"
+"""As CATCHING_UP, but broker 2's disk has lied, so that only broker 1 has the record."""
 
 
 @pytest.mark.parametrize(
     ("settings", "exception", "without_it"),
     [
         pytest.param(
-            DEFAULTS,
+            RELEASED,
             "commit, flush 1, move 2, power 2",
-            "commit, flush 1, move 4, catch-up 4, power 4",
+            "commit, flush 1, power 2",
             id="fewer replicas",
         ),
         pytest.param(
-            DEFAULTS._replace(replicas=(ONE,)),
-            "move 4, fetch 4, append, fetch 4, fetch 4, flush 1, catch-up 4, power 4",
-            "move 4, append, fetch 4, fetch 4, flush 1, catch-up 4, power 4",
-            id="the last moment of a move",
-        ),
-        pytest.param(
-            DEFAULTS,
+            RELEASED,
             "commit, stop 1, stop 3, checkpoint 2, power 2, serve 2",
             "commit, flush 1, stop 3, checkpoint 2, blackout, serve 2",
             id="a broker that was down",
         ),
         pytest.param(
-            DEFAULTS,
+            ALONE,
+            "commit, stop 1, stop 3, checkpoint 2, forget 2, serve 2",
+            "commit, stop 3, checkpoint 2, forget 2, serve 2",
+            id="a broker that was down, and a disk that lies",
+        ),
+        pytest.param(
+            RELEASED,
             "commit, flush 1, power 1, fence 1, blackout, serve 2, serve 3, report 2, commit",
             "commit, flush 1, blackout, fence 1, serve 2, serve 3",
             id="a broker that lost power a few seconds before the others",
         ),
         pytest.param(
-            DEFAULTS._replace(min_insync=2),
+            RELEASED._replace(min_insync=2),
             f"{TWO_LEADERS_DIE}, wait, commit, serve 2, blackout",
             f"{TWO_LEADERS_DIE}, wait, commit, flush 1, serve 2, blackout",
             id="a deposed leader beside new records that are not flushed",
         ),
         pytest.param(
-            DEFAULTS,
+            RELEASED,
             "commit, stop 2, stop 3, kill 1, serve 2, blackout, fence 2, serve 1, commit",
             "commit, stop 2, stop 3, serve 2, kill 1, blackout, fence 2, serve 1",
             id="a broker that was down when the leader was killed",
         ),
         pytest.param(
-            DEFAULTS,
-            f"{CATCHING_UP}, kill 1, serve 2, stop 2, power 1, serve 1, commit",
-            f"{CATCHING_UP}, serve 2, stop 2, kill 1, power 1, serve 1, commit",
+            ALONE,
+            f"{RECOVERED}, kill 1, serve 2, power 1",
+            f"{RECOVERED}, serve 2, power 1",
             id="a recovered leader that is still flushing",
         ),
         pytest.param(
-            DURABLE,
-            f"{TWO_LEADERS_DIE}, serve 2, blackout",
-            f"{TWO_LEADERS_DIE}, blackout, serve 2",
+            RELEASED._replace(min_insync=2),
+            f"{TWO_LEADERS_DIE}, flush 3, serve 2, blackout",
+            f"{TWO_LEADERS_DIE}, flush 3, blackout, serve 2",
             id="a deposed leader that has just returned",
         ),
         pytest.param(
-            DURABLE,
-            f"{TWO_LEADERS_DIE}, serve 2, kill 3, fence 2, blackout",
-            f"{TWO_LEADERS_DIE}, serve 2, fence 2, kill 3, blackout",
+            RELEASED._replace(min_insync=2),
+            f"{TWO_LEADERS_DIE}, flush 3, serve 2, kill 3, fence 2, blackout",
+            f"{TWO_LEADERS_DIE}, flush 3, serve 2, fence 2, kill 3, blackout",
             id="a deposed leader that had just returned when a follower was killed",
         ),
     ],
@@ -216,34 +237,35 @@ def test_each_exception_of_the_promise_is_needed(
     assert not loses_records(settings, without_it)
 
 
+@pytest.mark.parametrize(
+    ("settings", "history"),
+    [
+        (ALONE, "commit, move 2, power 2"),
+        (ALONE, "commit, move 4, catch-up 4, power 4"),
+        (ALONE, "commit, stop 1, stop 3, checkpoint 2, power 2, serve 2, commit"),
+        (ALONE, "commit, power 1, fence 1, blackout, serve 2, serve 3, commit"),
+        (ALONE, "commit, stop 2, stop 3, fail-disk 1, serve 1, commit"),
+        (DEFAULTS, f"{TWO_LEADERS_DIE}, serve 2, blackout"),
+        (DEFAULTS, f"{TWO_LEADERS_DIE}, commit, serve 2, blackout"),
+    ],
+)
+def test_power_failures_alone_lose_no_record(settings: Settings, history: str) -> None:
+    assert not loses_records(settings, history)
+
+
+def test_an_upgrade_protects_the_records_of_the_released_version() -> None:
+    released = RELEASED._replace(replicas=(ONE,))
+    assert loses_records(released, "commit, die 1, serve 1, power 1")
+    assert not loses_records(released, "commit, die 1, upgrade 1, serve 1, power 1")
+
+
 def test_lost_records_that_come_back_displace_those_that_were_committed_since() -> None:
     """Broker 1's record of epoch 0 is committed in the place of broker 3's, until that is back."""
     history = "append, die 1, commit, stop 3, serve 1, power 2, serve 2, report 1, catch-up 2"
-    world, _ = histories.prepare(DEFAULTS, histories.parse(history))
-    assert [debt.record for debt in world.ledger.debts if debt.flushed_by] == [(0, 0)]
+    world, _ = histories.prepare(RELEASED, histories.parse(history))
+    assert [debt.record for debt in world.ledger.debts] == [(0, 0)]
     histories.settle(world)
     assert records_of(world.disks[world.partition.leader].log) == ((0, 1),)
-
-
-@pytest.mark.parametrize(("event", "must_elect"), [("elect", True), ("", False)])
-def test_an_election_of_a_broker_whose_disk_has_just_failed_has_to_be_repeated(
-    event: str, must_elect: bool
-) -> None:
-    """The broker has exited, but is not fenced yet."""
-    history = f"commit, checkpoint 1, fail-disk 1, {event}, serve 1"
-    settings = DEFAULTS._replace(replicas=(histories.ONE,))
-    world, _ = histories.prepare(settings, histories.parse(history))
-    assert (world.leader is None) == must_elect
-    assert world.may_wait_for_person == must_elect
-    assert ("--election-type unclean" in world.metadata.offline_reason) == must_elect
-    histories.settle(world)
-
-
-def test_electing_a_failed_disk_while_the_eligible_replica_is_down_has_to_be_repeated() -> None:
-    history = "commit, fence 2, checkpoint 1, fail-disk 1, stop 3, elect, serve 1, serve 3"
-    world, _ = histories.prepare(DEFAULTS, histories.parse(history))
-    assert "--election-type unclean" in world.metadata.offline_reason
-    histories.settle(world)
 
 
 def _take_snapshot(world: World, node: NodeId) -> None:
@@ -284,7 +306,7 @@ def test_a_disk_that_lacks_records_leads_only_by_an_exception(
     replicas: int, history: str, leader: NodeId
 ) -> None:
     """The histories are in docs/development/replication-promise.md. Broker 1 comes back first."""
-    world = World(DEFAULTS._replace(replicas=DEFAULTS.replicas[:replicas]))
+    world = World(ALONE._replace(replicas=ALONE.replicas[:replicas]))
     committed = set()
     for event in histories.parse(history):
         if event.name in UNSEARCHED:
@@ -300,7 +322,8 @@ def test_a_disk_that_lacks_records_leads_only_by_an_exception(
 
 
 def test_among_diverged_logs_a_persons_election_keeps_the_committed_records() -> None:
-    history = f"{TWO_LEADERS_DIE}, catch-up 3, checkpoint 3, blackout, fence 3, new-disk 1"
-    assert not loses_records(DURABLE, history)
+    history = f"{TWO_LEADERS_DIE}, flush 3, catch-up 3, checkpoint 3, blackout, fence 3, new-disk 1"
+    settings = RELEASED._replace(min_insync=2)
+    assert not loses_records(settings, history)
     with planted(BY_EPOCH_FIRST):
-        assert loses_records(DURABLE, history)
+        assert loses_records(settings, history)

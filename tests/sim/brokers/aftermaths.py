@@ -25,7 +25,7 @@ from klamm.protocol.messages.delete_records import (
 )
 from tests.sim.brokers.broker import SimBroker, new_disk
 from tests.sim.brokers.client import REQUEST_S
-from tests.sim.brokers.ledgers import OLD_S, REPORT_S, Account, Deletion, Place, records_of
+from tests.sim.brokers.ledgers import REPORT_S, Account, Deletion, Place, records_of
 from tests.sim.brokers.network import CLIENTS
 from tests.sim.brokers.power_failures import (
     COMPACTED,
@@ -39,13 +39,12 @@ from tests.sim.brokers.power_failures import (
 from tests.sim.brokers.world import BROKERS, PARTITIONS, Scenario
 from tests.sim.disk import SimFiles
 
-DURABLE = "durable"
-DURABLE_TWICE = "durable-twice"
-
 SOON_S = 0.02, 0.1, 0.4, 1.5
 """Possible limits for the time between two steps of a sequence. A move takes about the second."""
 WAIT_S = 2.0
 """The longest that a sequence waits for a step to take effect."""
+ABSENCE_S_MAX = 5.0
+"""The longest that a broker stays away before it catches up."""
 INTERRUPTIONS = 0.25
 """The share of faults that do not wait for a sequence."""
 
@@ -57,8 +56,6 @@ class Changing(PowerFailures):
         LOG: {**SMALL, "min.insync.replicas": "2"},
         SINGLE: SMALL,
         LATEST: COMPACTED,
-        DURABLE: {**SMALL, "flush.messages": "1"},
-        DURABLE_TWICE: {**SMALL, "flush.messages": "1", "min.insync.replicas": "2"},
     }
 
     def create_topics(self) -> None:
@@ -172,7 +169,7 @@ class PowerAfterChanges(Outlets):
         rng = self.world.rng
         first, *others = rng.sample(list(self.world.brokers.values()), rng.choice((2, 3)))
         await self._take_down(first)
-        await asyncio.sleep(rng.uniform(0, 2 * OLD_S))
+        await asyncio.sleep(rng.uniform(0, ABSENCE_S_MAX))
         self._restart()
         await self._until(lambda: self.world.controllers.is_in_an_isr(first.id))
         await self._soon()
@@ -184,7 +181,7 @@ class PowerAfterChanges(Outlets):
     async def _strike(self, victim: SimBroker) -> None:
         """This broker loses power, or all do. Then they come back, perhaps with more changes."""
         if self.world.rng.random() < 0.5:
-            self._cut_power_of(victim)
+            self._cut_power([victim])
         else:
             self._black_out()
         await self._soon()

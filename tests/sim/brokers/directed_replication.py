@@ -15,6 +15,7 @@ from klamm.metadata.image import PartitionImage
 from klamm.protocol.api import ApiKey
 from klamm.storage.record_batch import build_batch
 from klamm.storage.records import NewRecord
+from tests.sim.brokers import released
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import REQUEST_S, Client
 from tests.sim.brokers.ledgers import KNOWN_S
@@ -117,12 +118,14 @@ class LongerStaleLog(_OnePartition):
             timestamp_ms=leader.clock.wall_ms(),
         )
         _replica_of(leader).append_as_leader(memoryview(bytearray(tail)), requires_min_isr=False)
+        _replica_of(leader).log.flush()  # Its own flush would fail after the kill, and drop pages.
         await self._end(leader)
         await self._next_leader()
         await self._write()
         for broker in (leader, second, third):
             broker.files.write_back()
             broker.end(power_lost=True)
+            released.mark(broker)
         for broker in (leader, second, third):
             await self._start(broker)
 
@@ -142,6 +145,7 @@ class LateReplica(_OnePartition):
         await asyncio.sleep(KNOWN_S)  # After this time, a recovery no longer waits for it.
         for broker in (leader, second):
             broker.end(power_lost=True)
+            released.forget(broker, self.world.rng)
         for broker in (leader, second):
             await self._start(broker)
         await self._next_leader()

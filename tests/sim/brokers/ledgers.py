@@ -1,6 +1,6 @@
 """Watches the simulated brokers, and holds them to what replication promises (`tests.sim.promise`).
 
-    logs, high watermarks, flushes ──┐
+    logs and high watermarks ────────┐
     the controllers' decisions ──────┼──▶ an `Account` for each partition ──▶ its `Ledger`
     faults, and what people do ──────┘
 
@@ -8,7 +8,7 @@ It only looks: it draws no random number, and uses no file operation of a broker
 be called within one.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -19,21 +19,14 @@ from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
 from klamm.common.ids import TopicPartition as Name
 from klamm.metadata.image import PartitionImage
-from klamm.metadata.records import ResourceType
 from klamm.storage.epochs import EpochChain
 from klamm.storage.log import Log
 from tests.sim import promise
 from tests.sim.brokers.broker import DATA, SimBroker
-from tests.sim.brokers.world import BROKERS, SETTINGS, BrokersWorld
+from tests.sim.brokers.world import BROKERS, BrokersWorld
 from tests.sim.disk import SimFiles
 from tests.sim.promise import BrokenPromiseError, Ledger, Promise
 
-FLUSH_INTERVAL_S = int(SETTINGS["log_flush_offset_checkpoint_interval_ms"]) / 1_000
-WRITE_BACK_S = FLUSH_INTERVAL_S / 2
-"""After this time, the kernel has written what a killed process left in the page cache. Linux takes
-30 s, and the default flush interval is 60 s."""
-OLD_S = FLUSH_INTERVAL_S + WRITE_BACK_S + 0.25
-"""What "about one flush interval" means: a broker may be killed just before its flush."""
 KNOWN_S = 0.5
 """After this time, all other brokers have written to their disks that a broker is active."""
 SAVE_S = 0.5
@@ -94,16 +87,12 @@ class Account:
     """What has been seen of one partition."""
 
     row: PartitionImage
-    old_s: float
-    """The age from which on a committed record is old."""
     ledger: Ledger = field(default_factory=Ledger)
-    committed_at_s: dict[Record, float] = field(default_factory=dict)
-    """When each record of the ledger was first seen to be committed."""
     leader_epoch: Epoch = NO_EPOCH
     """That of the last leader that was seen or chosen. Earlier leaders no longer count."""
-    serving: frozenset[NodeId] = frozenset()
-    """The brokers that served at a power failure since a leader was last seen. A second power
-    failure during the recovery excuses nothing that the first one did not."""
+    contradicted: set[Record] = field(default_factory=set)
+    """The records that were contradicted at a power failure since a leader was last seen. They are
+    excused only if an unclean recovery begins. For membership only."""
     is_flushing: bool = False
     """A leader was elected from outside the ISR, and none has led for FLUSH_S since."""
     leads_since_s: float = 0.0
@@ -113,9 +102,6 @@ class Account:
     may_be_deleted_before: Offset = LOG_START
     """The largest offset of any DeleteRecords request."""
     deletions: list[Deletion] = field(default_factory=list)
-    superseding: set[Record] = field(default_factory=set)
-    """The records by which a replica may have compacted its log durably: those that were flushed
-    in the ISR, or that a person has given up. For membership only."""
     has_new_disk: bool = False
     """A replica has got an older or emptied disk since all were in sync."""
 
@@ -182,7 +168,7 @@ class Ledgers:
     # What can be seen at any time.
 
     def look(self) -> None:
-        """Note what has been committed and flushed, and check the leaders."""
+        """Note what has been committed, and check the leaders."""
         now_s = self.world.loop.time()
         for broker in self.world.brokers.values():
             if self._is_serving(broker):
@@ -215,18 +201,14 @@ class Ledgers:
         log = leader.log.epochs
         others = account.row.replicas if node_id in account.ledger.replaced else ()
         ledger = account.ledger.on_leader(node_id, Contents((log,)), self._contents(place, others))
-        ledger = ledger.on_committed(records_of(log, LOG_START, leader.high_watermark))
-        before = account.committed_at_s
-        since_s = {record: before.get(record, now_s) for record in _owed(ledger)}
-        old = {record for record, at_s in since_s.items() if now_s - at_s >= account.old_s}
-        account.ledger = ledger.on_aged(old)
-        account.committed_at_s = since_s
+        account.ledger = ledger.on_committed(records_of(log, LOG_START, leader.high_watermark))
         if leader.leader_epoch != account.leader_epoch:
             account.leads_since_s = now_s
         if leader.leader_epoch == account.row.leader_epoch:
             account.is_flushing &= now_s - account.leads_since_s < FLUSH_S
         account.leader_epoch = leader.leader_epoch
-        account.serving = frozenset()
+        if account.row.leader == node_id:
+            account.contradicted.clear()
 
     def _look_at_deletions(
         self, place: Place, account: Account, node_id: NodeId, leader: Partition
@@ -250,11 +232,6 @@ class Ledgers:
 
     def _look_at_isr(self, place: Place, account: Account) -> None:
         in_sync = self._in_sync(place, account)
-        for node_id, replica in in_sync.items():
-            end = _flushed_end(self.world.brokers[node_id], replica)
-            flushed = records_of(replica.log.epochs, LOG_START, end)
-            account.ledger = account.ledger.on_flushed(node_id, set(flushed))
-            account.superseding.update(flushed)
         starts = (replica.log.log_start_offset for replica in in_sync.values())
         start = max(starts, default=LOG_START)
         promise.check_agreement(
@@ -272,10 +249,9 @@ class Ledgers:
         image = self.world.controllers.image
         accounts = {}
         for topic in image.topics.by_id.values():
-            is_durable = image.config(ResourceType.TOPIC, topic.name).get("flush.messages") == "1"
             for row in topic.partitions:
                 place = Place(topic.topic_id, Name(topic.name, row.partition))
-                account = self._accounts.get(place) or Account(row, 0.0 if is_durable else OLD_S)
+                account = self._accounts.get(place) or Account(row)
                 if row is not account.row:
                     self._on_change(place, account, row)
                 accounts[place] = account
@@ -293,8 +269,9 @@ class Ledgers:
         for node_id in row.isr:
             if node_id not in (*before.isr, row.leader) and self.replica(place, node_id):
                 ledger = ledger.on_caught_up(node_id)
-        # `claims` checks that a replica which takes their place has flushed its backlog.
-        account.ledger = ledger.on_replicas_dropped(removed) if removed else ledger
+        if row.recovery.awaited:
+            ledger = ledger.on_exception(account.contradicted)
+        account.ledger = ledger.on_replicas_dropped() if removed else ledger
         for deletion in account.deletions:
             deletion.saved_by -= removed
 
@@ -304,23 +281,50 @@ class Ledgers:
         """One or more machines are about to lose power, at the same moment."""
         self.look()
         for place, account in self:
-            self._excuse(place, account)
+            account.contradicted.update(self._contradicted(place, account))
+            if account.is_flushing:
+                account.ledger = account.ledger.on_exception(set(_owed(account.ledger)))
 
-    def _excuse(self, place: Place, account: Account) -> None:
-        """See `Ledger.on_power_failure`."""
-        complete = (self._served_at_s[node_id] for node_id in (*account.row.isr, *account.row.elr))
-        since_s = max(complete, default=self.world.loop.time()) - KNOWN_S
-        account.serving |= {
-            node_id for node_id in BROKERS if self._inactive_at_s[node_id] < since_s
+    @contextmanager
+    def forgetting(self, victims: Collection[NodeId]) -> Iterator[None]:
+        """In this block, the disks of these brokers forget records. They have just lost power."""
+        before = {
+            (place, node_id): self._has(place, account, node_id)
+            for place, account in self
+            for node_id in victims
         }
-        account.ledger = account.ledger.on_power_failure(
-            account.serving,
-            self._contradicted(place, account),
-            backlog=set(_owed(account.ledger)) if account.is_flushing else (),
-        )
+        yield
+        for place, account in self:
+            taken: set[Record] = set()
+            for node_id in victims:
+                taken |= before[place, node_id] - self._has(place, account, node_id)
+            if taken:
+                rescued: set[Record] = set()
+                for node_id in self._served(account):
+                    rescued |= self._has(place, account, node_id)
+                account.ledger = account.ledger.on_forgotten(taken, rescued)
+
+    def _has(self, place: Place, account: Account, node_id: NodeId) -> set[Record]:
+        """The owed records on the disk of a replica."""
+        if node_id not in account.row.replicas:
+            return set()
+        contents = self._contents(place, (node_id,))
+        found = {record for record in _owed(account.ledger) if record in contents}
+        if replica := self.replica(place, node_id):
+            return {record for record in found if record.offset < replica.log.flushed_offset}
+        return found
+
+    def _served(self, account: Account) -> list[NodeId]:
+        """The brokers that have been active since a moment before the last complete replica was.
+        If none is left, only those for which the recovery waits."""
+        row = account.row
+        complete = [self._served_at_s[node_id] for node_id in (*row.isr, *row.elr)]
+        since_s = max(complete, default=self.world.loop.time()) - KNOWN_S
+        known = row.replicas if complete else row.recovery.awaited
+        return [node_id for node_id in known if self._inactive_at_s[node_id] < since_s]
 
     def _contradicted(self, place: Place, account: Account) -> list[Record]:
-        """See `Ledger.on_power_failure`."""
+        """See `Ledger.on_exception`."""
         registered = self.world.controllers.image.brokers
         found: list[Record] = []
         for node_id in account.row.replicas:
@@ -341,10 +345,6 @@ class Ledgers:
                 account.has_new_disk = True
                 for deletion in account.deletions:
                     deletion.saved_by.discard(node_id)
-                others = {*account.row.isr, *account.row.elr} - {node_id}
-                if any(self.world.brokers[other].has_lost for other in others):
-                    # Until now, this disk made up for a power failure that nobody has reported yet.
-                    self._excuse(place, account)
 
     # What people do.
 
@@ -377,7 +377,6 @@ class Ledgers:
         if chosen == NO_NODE:
             return
         kept = self._contents(place, (chosen,))
-        account.superseding.update(record for record in _owed(account.ledger) if record not in kept)
         account.ledger = account.ledger.on_chosen_by_person(chosen, kept)
         account.leader_epoch = account.row.leader_epoch
         account.leads_since_s = self.world.loop.time()
@@ -393,13 +392,6 @@ class Ledgers:
 
 def _owed(ledger: Ledger) -> list[Record]:
     return [debt.record for debt in ledger.debts if isinstance(debt.record, Record)]
-
-
-def _flushed_end(broker: SimBroker, replica: Partition) -> Offset:
-    """The offset up to which this process or an earlier one has flushed the replica's log."""
-    assert broker.replicas is not None, "it has a replica"
-    recovery_point = broker.replicas._log_directory.checkpoint_files.recovery_point(replica.name)
-    return max(recovery_point, replica.log.flushed_offset)
 
 
 def _stored(disk: SimFiles, place: Place) -> EpochChain:

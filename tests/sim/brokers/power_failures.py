@@ -1,12 +1,14 @@
-"""A scenario in which machines lose power with records that are not flushed: one, several or all.
+"""A scenario in which machines lose power in the middle of their writes: one, several or all.
 
-Records may be lost, but only as far as `tests.sim.promise` allows, which `ledgers` checks. Each
-partition gets a leader again, without a person unless a disk was replaced. Compaction loses no key,
-and the replicas become identical.
+Outlets          no committed record may be lost
+ReleasedOutlets  disks also forget records, which may be lost as far as `tests.sim.promise` allows
+
+`ledgers` checks that. Each partition gets a leader again, without a person unless a disk was
+replaced. Compaction loses no key, and the replicas become identical.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -19,10 +21,11 @@ from klamm.metadata.image import PartitionImage
 from klamm.storage.log import Log
 from klamm.storage.record_batch import build_batch, iter_batches, read_records
 from klamm.storage.records import NewRecord
+from tests.sim.brokers import released
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import Client
 from tests.sim.brokers.fault_profiles import OPERATIONS_MAX, Disks
-from tests.sim.brokers.ledgers import WRITE_BACK_S, Account, Contents, Ledgers, Place, Record
+from tests.sim.brokers.ledgers import Contents, Ledgers, Place, Record
 from tests.sim.brokers.world import BROKERS, END_S, PARTITIONS, BrokersWorld, Scenario
 from tests.sim.promise import BrokenPromiseError, Promise
 
@@ -31,7 +34,7 @@ SINGLE = "single"
 LATEST = "latest"
 AGAIN = "again"
 
-SMALL = {"internal.segment.bytes": "500", "index.interval.bytes": "100"}
+SMALL = {"internal.segment.bytes": "500", "index.interval.bytes": "100", "min.insync.replicas": "1"}
 COMPACTED = {**SMALL, "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01"}
 
 VALUES_A_KEY = 6
@@ -42,6 +45,10 @@ QUIET = 0.02
 QUIET_S_MAX = 6.0
 """After this share of its records, a partition is quiet, so that some leaders write nothing."""
 WATCH_S = 0.1
+RELEASED_DISKS = 0.9
+"""The share of disks that forget records in a power failure of `ReleasedOutlets`."""
+WRITE_BACK_S = 0.75
+"""After this time, the kernel has written what a killed process left in the page cache."""
 
 
 class Entry(NamedTuple):
@@ -153,7 +160,7 @@ class PowerFailures(Scenario):
         self.ledgers.look()
         for place, account in self.ledgers:
             replicas = (self.ledgers.replica(place, node_id) for node_id in account.row.replicas)
-            self._judge_logs(place, account, [replica.log for replica in replicas if replica])
+            self._judge_logs(place, [replica.log for replica in replicas if replica])
         self.world.check()
 
     def _is_in_sync(self, place: Place, row: PartitionImage) -> bool:
@@ -166,10 +173,10 @@ class PowerFailures(Scenario):
         is_full = len(row.isr) == len(row.replicas) and not row.is_reassigning
         return is_full and all(replicas) and len(states) == 1
 
-    def _judge_logs(self, place: Place, account: Account, logs: list[Log]) -> None:
+    def _judge_logs(self, place: Place, logs: list[Log]) -> None:
         if place.name.topic == LATEST:
             for log in logs:
-                self._judge_keys(place, account, log)
+                self._judge_keys(place, log)
             return
         start = max(log.log_start_offset for log in logs)
         contents = [_entries(log, start, log.end_offset) for log in logs]
@@ -177,18 +184,18 @@ class PowerFailures(Scenario):
         offsets = [entry.offset for entry in contents[0] if entry.offset >= start]
         assert offsets == list(range(start, logs[0].end_offset)), f"{place.name} has holes"
 
-    def _judge_keys(self, place: Place, account: Account, log: Log) -> None:
+    def _judge_keys(self, place: Place, log: Log) -> None:
         """Unless the end of the log was lost with it, a record or a later one has its key.
 
         The exception "a key whose last value was given up": a replica may have compacted its log by
-        a record that it had flushed, and that was lost all the same.
+        a committed record that was lost all the same.
         """
         latest = {entry.key: entry.offset for entry in _entries(log, LOG_START, log.end_offset)}
         contents = Contents((log.epochs,))
         given_up = {
             key: offset
             for offset, epoch, key in sorted(self._committed.get(place, ()))
-            if (record := Record(offset, epoch)) in account.superseding and record not in contents
+            if Record(offset, epoch) not in contents
         }
         for offset, epoch, key in self._committed.get(place, ()):
             if Record(offset, epoch) in contents and given_up.get(key, -1) < offset:
@@ -266,31 +273,29 @@ class Outlets(Disks):
         victim.end()
         self.world.go_on(self._black_out_within(4.0))
 
-    def _loses_power(self, victim: SimBroker) -> bool:
+    def _loses_power(self) -> bool:
         loses_power = self.world.rng.random() < 0.5
         if loses_power:
             self._ledgers.before_power_failure()
         return loses_power
 
     def _lose_power(self) -> None:
-        self._cut_power_of(self.world.brokers[self._victim()])
+        self._cut_power([self.world.brokers[self._victim()]])
 
-    def _cut_power_of(self, victim: SimBroker) -> None:
-        self._ledgers.before_power_failure()
-        victim.end(power_lost=True)
+    def _black_out(self) -> None:
+        self._cut_power(list(self.world.brokers.values()))
 
-    def _black_out(self, but: SimBroker | None = None) -> None:
+    def _cut_power(self, victims: Sequence[SimBroker]) -> None:
         self._ledgers.before_power_failure()
-        for broker in self.world.brokers.values():
-            if broker is not but:
-                broker.end(power_lost=True)
+        for victim in victims:
+            victim.end(power_lost=True)
 
     def _black_out_soon(self) -> None:
         """Between two file operations of one broker, such as those of a compaction."""
         victim = self.world.brokers[self._victim()]
 
         def with_the_others() -> bool:
-            self._black_out(but=victim)
+            self._black_out()
             return True
 
         if victim.is_up:
@@ -325,3 +330,19 @@ class Outlets(Disks):
         await asyncio.sleep(self.world.rng.uniform(0, delay_s))
         if not self._is_healed:
             self._black_out()
+
+
+class ReleasedOutlets(Outlets):
+    """Most power failures leave the disks as the released version would have. The others meet the
+    present version, as during an upgrade."""
+
+    def _cut_power(self, victims: Sequence[SimBroker]) -> None:
+        forgetful = [
+            victim
+            for victim in victims
+            if victim.has_power and self.world.rng.random() < RELEASED_DISKS
+        ]
+        super()._cut_power(victims)
+        with self._ledgers.forgetting([victim.id for victim in forgetful]):
+            for victim in forgetful:
+                released.forget(victim, self.world.rng)

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from typing import Any
 
-from broker.replica import leader
 from broker.replica.disk.checkpoint_files import CheckpointFiles
 from broker.replica.disk.last_use import LastUse
 from broker.replica.roles import Roles
@@ -14,7 +13,7 @@ from klamm.common.ids import NO_EPOCH, Epoch, NodeId
 from klamm.metadata.records import UncleanRecovery
 from tests.sim.planting import Mutant, Patch
 
-PROFILE = "power failures"
+RELEASED = "released version"
 AFTER_CHANGES = "power after changes"
 BACKUPS = "backups"
 
@@ -46,22 +45,33 @@ def _with_power(self: LastUse, *arguments: Any, **named: Any) -> None:
     self.has_lost_power = False
 
 
+def _trusting_all(self: LastUse, *arguments: Any, **named: Any) -> None:
+    _load(self, *arguments, **named)
+    self.has_flushed_first = True
+
+
 def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
     return lambda: [(owner, name, value)]
 
 
 MUTANTS = (
     Mutant(
+        "a reboot of the released version is trusted",
+        "a replica counts as complete, although it has acknowledged records from memory",
+        _patch(LastUse, "load", _trusting_all),
+        RELEASED,
+    ),
+    Mutant(
         "power failures count as damage",
         "a log that has lost unflushed records may not lead, so that a person has to decide",
         _patch(LastUse, "load", _with_power),
-        PROFILE,
+        RELEASED,
     ),
     Mutant(
         "a shorter log is elected",
         "the recovery elects the first replica, wherever its log ends",
         _patch(unclean_recovery, "lengths", _all_alike),
-        PROFILE,
+        RELEASED,
     ),
     Mutant(
         "logs are compared by offset",
@@ -79,19 +89,13 @@ MUTANTS = (
         "fenced replicas are not awaited",
         "the recovery does not wait for replicas that were fenced first in the same blackout",
         _patch(LastUse, "active_among", lambda *_: ()),
-        PROFILE,
+        RELEASED,
     ),
     Mutant(
         "the recovery does not run again",
         "a partition stays offline if a late replica has more than the recovered leader",
         _patch(losses, "_on_leaders_loss", _whenever),
         "late replica",
-    ),
-    Mutant(
-        "followers join without a flush",
-        "after a move or a catch-up, one power failure loses a log that had been flushed",
-        _patch(leader, "_has_flushed_backlog", lambda _: True),
-        AFTER_CHANGES,
     ),
     Mutant(
         "the last known leader returns with an older disk",

@@ -65,6 +65,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "blackouts": (records.Records, fault_profiles.Blackouts),
     "wrong years": (records.Records, fault_profiles.WrongYears),
     "power failures": (power_failures.PowerFailures, power_failures.Outlets),
+    "released version": (power_failures.PowerFailures, power_failures.ReleasedOutlets),
     "power after changes": (aftermaths.Changing, aftermaths.PowerAfterChanges),
     "backups": (aftermaths.Changing, aftermaths.Backups),
     "lonely": (records.Records, fault_profiles.Lonely),

@@ -8,6 +8,7 @@ Faults at random times hardly ever lead there, so the steps have a fixed order.
 import asyncio
 
 from klamm.common.ids import NO_EPOCH
+from tests.sim.brokers import released
 from tests.sim.brokers.ledgers import KNOWN_S
 from tests.sim.brokers.mismatches import Mismatches
 from tests.sim.brokers.world import BROKERS
@@ -36,6 +37,7 @@ class ResetLogs(Mismatches):
         await asyncio.sleep(KNOWN_S)  # So the recovery does not await the first leader.
 
         reset.end(power_lost=True)
+        released.mark(reset)
         await self._start(shorter)
         await self._start(reset)
         leader = await self._next_leader()

@@ -2,6 +2,9 @@
 
 This is a model of the shell in `broker/replica`: of `ReplicaManager`, `Partition`, `LossDetector`
 and `Checkpoints`. If these change when they ask the rules, or what they save, change this, too.
+
+A process of the released version (commit 6beb3b15) runs the same rules, but treats a record as
+flushed as soon as it has written it.
 """
 
 from dataclasses import dataclass
@@ -14,7 +17,7 @@ from broker.replica.follower import FollowerState, PartitionResponse
 from broker.replica.leader import ActiveBrokers, LeaderState
 from broker.replica.loss_verdict import Evidence, LossVerdict, ReplicaStatus, SavedLogState
 from controller.plan.losses import LostReplica, ReportedEnd
-from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, TopicId
+from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
 from klamm.metadata.records import LogEnd, PartitionImage
 from klamm.storage.epochs import EpochChain
 
@@ -50,6 +53,8 @@ class Disk:
     is_clean: bool = False
     """The last process has shut down gracefully."""
     has_old_boot_id: bool = False
+    is_of_released_version: bool = False
+    """The file `boot-id` lacks its second line."""
 
     @property
     def end_offset(self) -> Offset:
@@ -62,6 +67,7 @@ class Process:
 
     me: NodeId
     broker_epoch: Offset
+    is_released_version: bool
     has_lost_power: bool
     high_watermark: Offset
     former_high_watermark: Offset
@@ -88,12 +94,20 @@ class Process:
         self.high_watermark = self.leading.high_watermark
 
 
-def start(me: NodeId, broker_epoch: Offset, disk: Disk, image: PartitionImage | None) -> Process:
+def start(
+    me: NodeId,
+    broker_epoch: Offset,
+    disk: Disk,
+    image: PartitionImage | None,
+    *,
+    is_released_version: bool,
+) -> Process:
     """Check the log of a broker that has just registered."""
     saved = disk.saved_high_watermark
     process = Process(
         me,
         broker_epoch,
+        is_released_version,
         has_lost_power=disk.has_old_boot_id and not disk.is_clean,
         high_watermark=min(saved or LOG_START, disk.end_offset),
         former_high_watermark=saved or LOG_START,
@@ -101,6 +115,10 @@ def start(me: NodeId, broker_epoch: Offset, disk: Disk, image: PartitionImage | 
     disk.broker_epoch = broker_epoch
     disk.is_clean = False
     disk.has_old_boot_id = process.has_lost_power
+    if is_released_version:
+        disk.is_of_released_version = True
+    elif disk.is_of_released_version:
+        flush_when_upgraded(disk)
     if image is None or me not in image.replicas:
         return process
     evidence = Evidence(
@@ -112,6 +130,7 @@ def start(me: NodeId, broker_epoch: Offset, disk: Disk, image: PartitionImage | 
         is_disk_new=not disk.has_checkpoint,
         has_lost_power=process.has_lost_power,
         may_lack_writes=process.has_lost_power,
+        has_flushed_first=not disk.is_of_released_version,
     )
     process.was_damaged = loss_verdict.judge(evidence) is LossVerdict.DAMAGED
     active = image.replicas if disk.active_brokers is None else disk.active_brokers
@@ -119,6 +138,11 @@ def start(me: NodeId, broker_epoch: Offset, disk: Disk, image: PartitionImage | 
     standing = ReplicaStatus.of(image, me)._replace(previously_active=previously_active)
     _report_loss(process, evidence, standing)
     return process
+
+
+def flush_when_upgraded(disk: Disk) -> None:
+    """As `LogDirectory._rewrite_unflushed`."""
+    disk.flushed = disk.end_offset
 
 
 def _report_loss(process: Process, evidence: Evidence, standing: ReplicaStatus) -> None:
@@ -143,14 +167,6 @@ def _report_failed_log(process: Process) -> None:
     _report_loss(process, _evidence(process), standing)
 
 
-def fail_disk(process: Process, active: ActiveBrokers) -> None:
-    """As `Roles.abandon`, long after the last broker was fenced."""
-    assert process.image is not None, "it has a replica"
-    ran = tuple(replica for replica in process.image.replicas if replica in active)
-    standing = ReplicaStatus.of(process.image, process.me)._replace(previously_active=ran)
-    _report_loss(process, _evidence(process)._replace(has_disk_failed=True), standing)
-
-
 def _evidence(process: Process) -> Evidence:
     return Evidence(
         State.IN_USE,
@@ -160,8 +176,35 @@ def _evidence(process: Process) -> Evidence:
     )
 
 
+def append(process: Process, disk: Disk, active: ActiveBrokers) -> None:
+    """The leader appends a record. Followers can fetch it at once."""
+    assert process.leading is not None, "it leads"
+    disk.log = (*(disk.log or ()), process.leading.epoch_state.leader_epoch)
+    process.take(leader.on_appended(process.leading, disk.end_offset, NOW_MS, active))
+    if process.is_released_version:
+        on_flush_ended(process, disk, active)
+
+
+def on_flush_ended(process: Process, disk: Disk, active: ActiveBrokers) -> None:
+    if process.leading is not None:
+        flushed_offset = _flushed_offset(process, disk)
+        process.take(leader.on_flushed(process.leading, flushed_offset, NOW_MS, active))
+
+
+def _flushed_offset(process: Process, disk: Disk) -> Offset:
+    """The offset that the rules take for flushed."""
+    return disk.end_offset if process.is_released_version else Offset(disk.flushed)
+
+
+def durable_high_watermark(process: Process, disk: Disk) -> Offset:
+    """As `Partition.durable_high_watermark`."""
+    limit = max(_flushed_offset(process, disk), process.former_high_watermark)
+    return min(process.high_watermark, limit)
+
+
 def checkpoint(process: Process, disk: Disk) -> None:
-    disk.saved_high_watermark = None if disk.log is None else process.high_watermark
+    disk.saved_high_watermark = None if disk.log is None else durable_high_watermark(process, disk)
+    disk.is_of_released_version = process.is_released_version
     disk.has_checkpoint = True
     disk.has_old_boot_id = False
 
@@ -241,7 +284,7 @@ def _give_role(
             unclean_epoch=image.unclean_epoch,
         )
         return
-    if was_offline:
+    if was_offline and may_lead_from_outside(image):
         flush_when_elected(disk)
     _forget_former_losses(process)
     process.take(
@@ -249,6 +292,7 @@ def _give_role(
             image,
             me=process.me,
             end_offset=disk.end_offset,
+            flushed_offset=_flushed_offset(process, disk),
             high_watermark=process.high_watermark,
             min_insync=min_insync,
             lag_time_max_ms=LAG_TIME_MAX_MS,
@@ -256,6 +300,11 @@ def _give_role(
             active_brokers=active,
         )
     )
+
+
+def may_lead_from_outside(image: PartitionImage) -> bool:
+    """Whether a recovery or a person has elected a replica, which need not have been complete."""
+    return max(image.recovery_epoch, image.unclean_epoch) != NO_EPOCH
 
 
 def flush_when_elected(disk: Disk) -> None:
@@ -285,12 +334,20 @@ def _report_end(process: Process, disk: Disk, image: PartitionImage) -> None:
     process.send(ReportedEnd(TOPIC, 0, image.leader_epoch, end))
 
 
+def flush_before_fetch(process: Process, disk: Disk) -> None:
+    """As the state FLUSHING of `FetchPlan`."""
+    if not process.is_released_version:
+        disk.flushed = disk.end_offset
+
+
 def fetch(
     process: Process, disk: Disk, leading: Process, leaders_log: Log, active: ActiveBrokers
 ) -> None:
-    """A follower fetches once, and applies the response: the records of one leader epoch."""
+    """A follower fetches once, and applies the response: the records of one leader epoch. They
+    stay in the page cache until its next flush."""
     assert process.following is not None, "it follows"
     assert leading.leading is not None, "it leads"
+    flush_before_fetch(process, disk)
     log = disk.log or ()
     own = epochs_of(log)
     shared = epochs_of(leaders_log).end_of(own.last_epoch)
@@ -301,7 +358,6 @@ def fetch(
             broker_id=process.me,
             broker_epoch=process.broker_epoch,
             fetch_offset=own.end_offset,
-            unflushed_records=disk.end_offset - disk.flushed,
         )
         leading.take(leader.on_follower_fetched(leading.leading, request, NOW_MS, active))
         rest = leaders_log[len(log) :]

@@ -65,7 +65,7 @@ class _Describer:
             world.settings,
             world.has_replaced_disk,
             world.has_had_failed_log,
-            world.has_elected_failed_disk,
+            world.released,
             world.spared,
             world.ledger.replaced,
             tuple(debts),
@@ -103,7 +103,7 @@ class _Describer:
             None if disk.log is None else tuple([self._rank[epoch] for epoch in disk.log]),
             (disk.directory, disk.flushed, disk.saved_high_watermark, disk.has_checkpoint),
             (disk.active_brokers, disk.is_clean, disk.has_old_boot_id and not disk.is_clean),
-            self._is_present(node, disk.broker_epoch),
+            (self._is_present(node, disk.broker_epoch), disk.is_of_released_version),
         )
 
     def _process(self, process: Process) -> Hashable:
@@ -130,12 +130,11 @@ class _Describer:
                 self._is_present(follower.broker_id, follower.broker_epoch),
                 (follower.end_offset, follower.leader_end_at_fetch),
                 (follower.last_caught_up_ms, follower.last_fetch_ms),
-                (follower.backlog_end, follower.flushed_offset >= follower.backlog_end),
             )
             for follower in state.followers
         )
         return (
-            state.epoch_state.epoch_start_offset,
+            (state.epoch_state.epoch_start_offset, state.flushed_offset),
             frozenset(
                 (member.broker_id, self._is_present(member.broker_id, member.broker_epoch))
                 for member in members

@@ -75,18 +75,16 @@ def _catch_up(world: World, node: NodeId) -> None:
         disk = world.disks[node]
         before = disk.log
         world.fetch(node)
-        if disk.log != before:
-            continue
-        # It flushes only if the leader insists, which is the worst case.
-        isr = world.partition.isr if world.proposal is None else world.proposal.change.isr
-        if node in isr or disk.flushed == disk.end_offset:
+        if disk.log == before:
             break
-        world.flush(node)
     if world.proposal is not None:
         world.change_isr()
 
 
 def replicate(world: World) -> None:
+    """The leader flushes, unless it runs the released version, and all followers catch up."""
+    if world.leader is not None and not world.leader.is_released_version:
+        world.flush(world.leader.me)
     followers = [node for node in world.partition.replicas if _follows(world, node)]
     for node in followers:
         _catch_up(world, node)
@@ -124,6 +122,16 @@ def _has_started(world: World, node: NodeId) -> bool:
     return _runs(world, node) and world.running[node].are_losses_reported
 
 
+def _may_fail_disk(world: World, node: NodeId) -> bool:
+    """The released version reported a failed disk, which this model leaves out."""
+    return _has_started(world, node) and node not in world.released
+
+
+def _may_forget(world: World, node: NodeId) -> bool:
+    disk = world.disks[node]
+    return bool(disk.saved_high_watermark) and not disk.is_clean
+
+
 def _may_replace(world: World, _: NodeId) -> bool:
     return not world.has_replaced_disk
 
@@ -146,14 +154,14 @@ KINDS = {
     "append": Kind("the leader appends a record", World.append, _leads),
     "fetch": Kind("broker {} fetches once", World.fetch, World.can_fetch),
     "catch-up": Kind("broker {} catches up", _catch_up, _follows),
-    "commit": Kind("the leader appends a record, and all followers catch up", _commit, _leads),
+    "commit": Kind("a record is appended and replicated", _commit, _leads),
     "flush": Kind(
         "broker {} flushes its log",
         World.flush,
         lambda world, node: world.disks[node].flushed < world.disks[node].end_offset,
     ),
     "checkpoint": Kind("broker {} saves its high watermark", World.checkpoint, _has_started),
-    "wait": Kind("a flush interval passes", World.wait, World.can_wait),
+    "wait": Kind("a minute passes", World.wait, World.can_wait),
     "lag": Kind("replica.lag.time.max.ms passes without a fetch", World.lag, _leads),
     "resign": Kind("the leader proposes to resign", World.resign, _leads),
     "isr": Kind("the leader's change of the ISR arrives", World.change_isr, World.proposal.__get__),
@@ -175,7 +183,18 @@ KINDS = {
         lambda world, node: _has_started(world, node) and not world.running[node].has_log_failed,
         cost=2,
     ),
-    "fail-disk": Kind("the disk of broker {} fails", World.fail_disk, _has_started, cost=2),
+    "fail-disk": Kind("the disk of broker {} fails", World.fail_disk, _may_fail_disk, cost=2),
+    "forget": Kind(
+        "broker {} loses power, and its disk has lied about fsync",
+        World.forget,
+        _may_forget,
+        cost=2,
+    ),
+    "upgrade": Kind(
+        "broker {} is upgraded, starts, and registers",
+        World.upgrade,
+        lambda world, node: node in world.released and not _runs(world, node),
+    ),
     "start": Kind(
         "broker {} starts, and registers", World.start, lambda world, node: not _runs(world, node)
     ),
@@ -250,7 +269,7 @@ BACKED_UP = (
     "commit, stop 3, back-up 3, serve 3, catch-up 3, stop 2, back-up 2, serve 2, catch-up 2, "
     "stop 1, back-up 1, serve 1, catch-up 1, commit, wait"
 )
-"""Each broker has two old records, and a backup with the first. Broker 2 or 3 leads."""
+"""Each broker has two flushed records, and a backup with the first. Broker 2 or 3 leads."""
 
 FOLLOWERS_AWAY = f"{BACKED_UP}, stop 1, commit, wait, stop 2, commit, wait"
 """Broker 3 leads with four records. The others are down, with two and three."""

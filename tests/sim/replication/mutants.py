@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from broker.replica import leader, loss_verdict
+from broker.replica.loss_verdict import Evidence, LossVerdict
 from controller.plan import (
     brokers,
     election,
@@ -27,6 +28,8 @@ from tests.sim.replication.histories import ONE, THREE, TWO
 from tests.sim.replication.world import BROKERS, Settings
 
 _advanced = leader._maybe_advance_high_watermark
+_on_appended = leader.on_appended
+_judge = loss_verdict.judge
 _check_members = isr._check_members
 _resign = leader.resign
 _elect = election.elect
@@ -52,6 +55,18 @@ def _resign_and_stop_waiting(state: leader.LeaderState, *arguments: Any) -> lead
     if not effects:
         return state, ()
     return replace(state, followers=()), effects
+
+
+def _all_counts_as_flushed(state: leader.LeaderState, end: Offset, *more: Any) -> leader.Step:
+    return _on_appended(replace(state, flushed_offset=end), end, *more)
+
+
+def _trusting_all(evidence: Evidence) -> LossVerdict:
+    return _judge(evidence._replace(has_flushed_first=True))
+
+
+def _trusting_none(evidence: Evidence) -> LossVerdict:
+    return _judge(evidence._replace(has_flushed_first=False))
 
 
 def _mutant(name: str, description: str, owner: Any, attribute: str, value: Any) -> Mutant:
@@ -124,32 +139,106 @@ BY_EPOCH_FIRST = _mutant(
 
 _THREE = (ONE, TWO, THREE)
 
-PLANTED = (
+UNFLUSHED = (
     Planted(
         _mutant(
-            "a follower joins with its backlog in memory",
-            "a move completes, and the only flushed copy is deleted",
+            "a leader skips its flush",
+            "it commits a record that it has only in memory",
             leader,
-            "_has_flushed_backlog",
-            lambda _: True,
+            "on_appended",
+            _all_counts_as_flushed,
         ),
-        Promise.OLD_RECORDS,
-        Settings((ONE,), 1, flushes_each_batch=False),
+        Promise.RECORDS,
+        Settings(_THREE, 1),
+        "followers away",
+        2,
+    ),
+    Planted(
+        _mutant(
+            "a follower skips its flush",
+            "it fetches again with records in memory (planted in the model of the disk)",
+            broker,
+            "flush_before_fetch",
+            lambda *_: None,
+        ),
+        Promise.RECORDS,
+        Settings((ONE,), 1),
         "moving",
         2,
     ),
     Planted(
         _mutant(
+            "a reboot of the released version is trusted",
+            "a replica counts as complete, although it has acknowledged records from memory",
+            loss_verdict,
+            "judge",
+            _trusting_all,
+        ),
+        Promise.RECOVERY,
+        Settings(_THREE, 2, is_released=True),
+        "backed up",
+        2,
+        "commit, flush 2",
+    ),
+)
+"""Bugs that rely on records in memory. Random histories have to find these, too."""
+
+PLANTED = (
+    *UNFLUSHED,
+    Planted(
+        _mutant(
+            "no reboot is trusted",
+            "each power failure starts an unclean recovery, with its exceptions",
+            loss_verdict,
+            "judge",
+            _trusting_none,
+        ),
+        Promise.REBOOTS,
+        Settings(_THREE, 2),
+        "backed up",
+        1,
+    ),
+    Planted(
+        _mutant(
+            "an upgrade leaves records in memory",
+            "the next reboot is trusted, and lacks them (planted in the model of the disk)",
+            broker,
+            "flush_when_upgraded",
+            lambda _: None,
+        ),
+        Promise.RECORDS,
+        Settings((ONE,), 1, is_released=True),
+        "backed up",
+        2,
+        "commit, die 1, upgrade 1",
+    ),
+    Planted(
+        _mutant(
+            "a high watermark is saved beyond the flushed records",
+            "a power failure looks like a disk that lies (planted in the model of the disk)",
+            broker,
+            "durable_high_watermark",
+            lambda process, _: process.high_watermark,
+        ),
+        Promise.REBOOTS,
+        Settings(_THREE, 1),
+        "followers away",
+        2,
+        "serve 1, fetch 1, checkpoint 1",
+    ),
+    Planted(
+        _mutant(
             "a recovered leader keeps its backlog in memory",
-            "a second power failure loses old records (planted in the model of the disk)",
+            "a second power failure loses committed records (planted in the model of the disk)",
             broker,
             "flush_when_elected",
             lambda _: None,
         ),
-        Promise.OLD_RECORDS,
-        Settings(_THREE, 1, flushes_each_batch=False),
-        "catching up",
+        Promise.RECOVERY,
+        Settings(_THREE, 1),
+        "followers away",
         2,
+        "serve 1, fetch 1, fetch 1, forget 3, serve 3",
     ),
     Planted(
         _mutant(
@@ -160,7 +249,7 @@ PLANTED = (
             lambda *_: False,
         ),
         Promise.OLD_DISKS,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1),
         "followers away",
         1,
     ),
@@ -173,7 +262,7 @@ PLANTED = (
             _as_if_fenced,
         ),
         Promise.ELECTIONS,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1),
         "offline",
         2,
     ),
@@ -185,10 +274,11 @@ PLANTED = (
             "_longest",
             lambda _, intact: max(intact.values()),
         ),
-        Promise.OLD_RECORDS,
-        Settings(_THREE, 2, flushes_each_batch=True),
+        Promise.RECORDS,
+        Settings(_THREE, 2, is_released=True),
         "diverged",
         1,
+        "wait",
     ),
     Planted(
         _mutant(
@@ -199,7 +289,7 @@ PLANTED = (
             _keeping_high_watermark,
         ),
         Promise.SETTLING,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1),
         "after an unclean election",
         2,
     ),
@@ -212,7 +302,7 @@ PLANTED = (
             lambda partition, _: (partition.leader,),
         ),
         Promise.SETTLING,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1, is_released=True),
         "after a blackout",
         2,
     ),
@@ -225,7 +315,7 @@ PLANTED = (
             _electing_by(lambda length, is_lost: (not is_lost, length)),
         ),
         Promise.ELECTIONS,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1, is_released=True),
         "recovering",
         2,
     ),
@@ -238,7 +328,7 @@ PLANTED = (
             _without_proposed_members,
         ),
         Promise.JOINING,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1),
         "proposing",
         1,
         "fetch 2",
@@ -252,7 +342,7 @@ PLANTED = (
             _without_epochs,
         ),
         Promise.JOINING,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1),
         "proposing",
         1,
         "empty 3, serve 3",
@@ -266,7 +356,7 @@ PLANTED = (
             _for_all_replicas,
         ),
         Promise.SETTLING,
-        Settings(_THREE, 2, flushes_each_batch=False),
+        Settings(_THREE, 2),
         "followers away",
         1,
         "new-disk 3",
@@ -280,7 +370,7 @@ PLANTED = (
             _by_current_ends,
         ),
         Promise.ADVICE,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1, is_released=True),
         "longest log down",
         1,
     ),
@@ -293,23 +383,23 @@ PLANTED = (
             _naming_the_awaited,
         ),
         Promise.ADVICE,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Settings(_THREE, 1, is_released=True),
         "longest log down",
         1,
     ),
     Planted(
         _mutant(
             "any active replica is elected",
-            "kills alone lose a committed record that no replica has flushed",
+            "a record is lost although a replica that was only killed has it",
             partition_leaders,
             "elect",
             _always_unclean,
         ),
         Promise.SPARED_RECORDS,
-        Settings(_THREE, 1, flushes_each_batch=False),
-        "proposing",
+        Settings(_THREE, 2, is_released=True),
+        "backed up",
         1,
-        "die 3, die 2, die 1",
+        "commit, die 1, die 2, die 3, power 1",
     ),
     Planted(
         _mutant(
@@ -319,8 +409,8 @@ PLANTED = (
             "resign",
             _resign_and_stop_waiting,
         ),
-        Promise.SPARED_RECORDS,
-        Settings(_THREE, 1, flushes_each_batch=False),
+        Promise.RECORDS,
+        Settings(_THREE, 1),
         "backed up",
         2,
         "resign",

@@ -4,9 +4,9 @@ python -m tests.sim.replication.search                 all histories of up to fo
 python -m tests.sim.replication.search --depth 3       fewer, in a tenth of the time
 python -m tests.sim.replication.search --seed 17       a batch of long, random histories
 
-Each history begins in a prepared state, and ends with the return of all brokers. Where each batch
-is flushed, histories are one event shorter, because none of them needs an event to flush. A failed
-log or disk counts as two events, which keeps the search within its time.
+Each history begins in a prepared state, and ends with the return of all brokers. A failed log, a
+failed disk and a disk that lies count as two events, which keeps the search within its time. For
+the same reason, each prepared state gets the full depth with only one version; see `depth_of`.
 """
 
 import argparse
@@ -26,14 +26,16 @@ from tests.sim.replication.world import Settings, World
 DEPTH = 4
 WIDE = ("proposing",)
 """Prepared states with so many possible events that their histories are one event shorter."""
+RECOVERIES = ("catching up", "recovering", "after a blackout", "longest log down")
+"""Prepared states in which the released version has lost power."""
 RANDOM_LENGTHS = (15, 30, 60)
 WALKS = 500
 """The number of random histories that `--seed` runs."""
 
 SETTINGS = tuple(
-    Settings(replicas, min_insync, flushes_each_batch)
+    Settings(replicas, min_insync, is_released)
     for replicas, min_insync in [((ONE, TWO, THREE), 1), ((ONE, TWO, THREE), 2), ((ONE,), 1)]
-    for flushes_each_batch in (False, True)
+    for is_released in (False, True)
 )
 
 
@@ -146,6 +148,13 @@ def _settle(world: World, settling: set[int]) -> None:
     settling.update(passed)
 
 
+def depth_of(settings: Settings, start: str, depth: int) -> int:
+    """The full depth for the released version in RECOVERIES, and for the present one elsewhere.
+    Other histories are one event shorter."""
+    is_full = settings.is_released == (start in RECOVERIES) and start not in WIDE
+    return depth if is_full else max(1, depth - 1)
+
+
 def search_all(
     depth: int,
     starts: Collection[str] = PREPARED.keys(),
@@ -154,7 +163,7 @@ def search_all(
     """Exhaust the histories of each prepared state, with each of the settings."""
     for settings, start in product(all_settings, starts):
         result = Result()
-        events = max(1, depth - 1) if settings.flushes_each_batch or start in WIDE else depth
+        events = depth_of(settings, start, depth)
         exhaust(settings, histories.parse(PREPARED[start]), events, result)
         yield settings, start, result
 
@@ -166,8 +175,8 @@ def walk(seed: int, result: Result) -> None:
     weights = {name: rng.choice((0.01, 1, 1, 3)) for name in KINDS}
     for rare in ("empty", "new-disk", "move"):
         weights[rare] /= 10
-    for failure in ("fail-log", "fail-disk"):
-        weights[failure] /= 3
+    for seldom in ("fail-log", "fail-disk", "forget", "upgrade"):
+        weights[seldom] /= 3
     for common in ("serve", "commit", "elect"):
         weights[common] *= 3
     history = histories.parse(rng.choice(list(PREPARED.values())))
