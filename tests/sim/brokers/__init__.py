@@ -25,9 +25,10 @@ clones         a scenario: a copy of a running broker's directory tries to regis
 stuck_metadata a scenario: only a broker that has stopped following the log is reported as stuck
 resignations   a scenario: leaders that no follower reaches
 sick_disks     a scenario: disks that are slow, hang or fail, while writes have to go on
-power_failures a scenario: machines lose power with records that are not flushed
+power_failures a scenario: machines lose power in the middle of their writes
+released       what a power failure leaves of a disk under the released version
 aftermaths     power failures and old disks during and after moves, catch-ups, stops and deletions
-ledgers        holds the brokers of these two to what replication promises
+ledgers        holds the brokers of these scenarios to what replication promises
 throttles      a scenario: moves under replication quotas, with kills and cancellations
 mismatches     the base of scenarios in which disks and metadata do not match:
 restores       controllers that go back in time
