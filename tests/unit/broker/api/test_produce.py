@@ -421,13 +421,16 @@ def test_a_request_with_two_batches_for_a_partition_is_refused(replicas: Replica
     assert replicas.partition().log.end_offset == 0
 
 
-@pytest.mark.parametrize("count", [1, 3])
-def test_the_record_that_reaches_flush_messages_is_durable_when_it_is_acknowledged(
-    count: int,
+@pytest.mark.parametrize(("acks", "isr"), [(1, (ME, TWO, THREE)), (1, (ME,)), (-1, (ME,))])
+async def test_a_write_waits_for_the_leaders_flush_even_with_a_timeout_of_zero(
+    acks: int, isr: tuple[NodeId, ...]
 ) -> None:
+    """Kafka responds to these at once, so a client may well send no timeout."""
     broker = Broker()
-    broker.lead(configs={"flush.messages": str(count)})
-    for offset in range(count):
-        assert row(send(broker.replicas, request(batch(b"a")))).base_offset == offset
+    broker.replicas.publish(partition_image(isr=isr))
+    broker.replicas.flush_in_threads()
+    sent = request(batch(b"a"), acks=acks)
+    sent.timeout_ms = 0
+    assert row(await send(broker.replicas, sent)).base_offset == 0
     path = broker.partition.log.active_segment.path
     assert broker.files.durable().get(path) == broker.files.content(path)
