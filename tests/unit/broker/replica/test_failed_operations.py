@@ -265,8 +265,9 @@ async def test_the_work_can_be_done_again(
 
 @pytest.mark.slow
 @EACH_FAULT
-async def test_a_failed_shutdown_hides_no_loss(operation: str, code: int) -> None:
-    """The power fails afterwards. Without a report, the replica would count as complete."""
+async def test_a_failed_shutdown_and_a_power_failure_lose_nothing(
+    operation: str, code: int
+) -> None:
     for after in count():
         broker = Broker()
         await broker.fill()
@@ -274,9 +275,9 @@ async def test_a_failed_shutdown_hides_no_loss(operation: str, code: int) -> Non
         await broker.replicas.manager.stop()
         has_failed = not broker.files._faults
         broker.files.heal()
+        broker.image = partition_image(replicas=(ME,), leader_epoch=2)
         await broker.lose_power()
-        if not broker.replicas.losses.reported:
-            assert (broker.committed(), broker.sequences()) == (COMMITTED, SEQUENCES), after
+        assert (broker.committed(), broker.sequences()) == (COMMITTED, SEQUENCES), after
         if not has_failed:
             assert not broker.replicas.losses.reported
             break
@@ -538,10 +539,8 @@ async def test_the_records_of_a_killed_process_are_flushed_before_they_count() -
     broker.files.kill()
     replicas = Replicas(DATA, "boot-0", broker.files)
     await replicas.manager.load()
-    replicas.hold_flushes()
+    replicas.flush_in_threads()
     replicas.publish(partition_image(replicas=(ME,), leader_epoch=2))
-    assert replicas.partition().needs_flush
     assert replicas.partition().high_watermark == 0
-    replicas.flush()
-    assert replicas.partition().high_watermark == 2 * len(TRANSACTIONS)
+    await wait_until(lambda: replicas.partition().high_watermark == 2 * len(TRANSACTIONS))
     assert replicas.partition().log.is_flushed
