@@ -55,6 +55,8 @@ class _Work(greenlet):
         self._stalls = stalls
         self._pauses = stalls or loop.rng.random() >= UNINTERRUPTED
         self._pause_s = 0.0
+        self.is_stuck = False
+        """It is in `wait_while`."""
         self._result: Any = None
         self._error: Exception | None = None
 
@@ -126,7 +128,11 @@ class _Lock:
             is_paused = isinstance(self._holder, _Work) and self._holder is not getcurrent()
             assert is_paused, "deadlock"
             assert isinstance(self._holder, _Work)
-            self._holder.resume()
+            holder = self._holder
+            wait_while(lambda: holder.is_stuck)  # noqa: B023 - it is called at once
+            if self._holder is holder:
+                holder.is_stuck = False
+                holder.resume()
         self._holder = getcurrent()
 
     def __exit__(self, *_: object) -> None:
@@ -185,6 +191,17 @@ def pause(duration_s: float) -> None:
     work = getcurrent()
     assert isinstance(work, _Work), "the event loop must not wait"
     work.pause(duration_s)
+
+
+def wait_while(condition: Callable[[], bool]) -> None:
+    """Let the calling thread wait. Simulated time cannot pass while the event loop waits, so the
+    loop returns at once, and so does a thread whose lock the loop needs."""
+    work = getcurrent()
+    if isinstance(work, _Work):
+        work.is_stuck = True
+        while work.is_stuck and condition():
+            work.pause(0.1)
+        work.is_stuck = False
 
 
 def is_on_event_loop() -> bool:

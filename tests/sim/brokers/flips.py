@@ -31,7 +31,6 @@ from unittest import mock
 
 from broker.replica import producer_state, verification
 from broker.replica.context import PartitionFetchParams
-from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker
 from klamm.common.errors import KlammError
@@ -481,7 +480,6 @@ def run_case(bit: int, profile: str) -> None:
             # Otherwise so few records would be one tail, for which no derived file is read.
             mock.patch.object(log, "SAVE_INTERVAL_RECORDS", 1),
             mock.patch.object(segment_indexes, "SAVE_INTERVAL_RECORDS", 1),
-            mock.patch.object(log_directory, "SAVE_INTERVAL_RECORDS", 1),
         ):
             loop.run_world(main())
     except (AssertionError, KlammError) as error:

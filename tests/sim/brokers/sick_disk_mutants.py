@@ -103,8 +103,8 @@ MUTANTS = (
     ),
     Mutant(
         "a slow flush counts as hanging",
-        "a broker is fenced although each of its fsyncs returns within seconds",
-        _patch(manager, "HANG_MS", 1_000),
+        "a broker is fenced although each of its fsyncs returns within a second",
+        _patch(manager, "HANG_MS", 500),
         SICK,
     ),
     Mutant(

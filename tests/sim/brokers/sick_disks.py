@@ -107,13 +107,14 @@ class SickDisks(Outages):
     def _wait_for_sync(self, broker: SimBroker, path: Path) -> None:
         """Only threads wait. The few fsyncs on the event loop take no time."""
         began_s = self.world.loop.time()
-        while not threads.is_on_event_loop() and any(
-            one is broker
-            and path.parent.name.startswith(prefix)
-            and self.world.loop.time() < began_s + duration_s
-            for (one, prefix), duration_s in self._sync_s.items()
-        ):
-            threads.pause(0.1)
+        threads.wait_while(
+            lambda: any(
+                one is broker
+                and path.parent.name.startswith(prefix)
+                and self.world.loop.time() < began_s + duration_s
+                for (one, prefix), duration_s in self._sync_s.items()
+            )
+        )
 
     def _heal(self) -> None:
         super()._heal()
@@ -190,15 +191,16 @@ class SickDisks(Outages):
         assert [broker.incarnation for broker in brokers] == processes, "a broker has exited"
 
     async def _slow_syncs(self) -> None:
-        """Each fsync of a log takes seconds, and together they take longer than a hang."""
+        """Each fsync of a log is slow, and together they take longer than a hang."""
         broker = self._any_broker()
         self._sync_s[broker, TOPIC] = SLOW_SYNC_S
-        before = [len(writer.acked) for writer in self._writers]
+        replicas = [one for one in broker.replicas or () if one.name.topic == TOPIC]
+        before = [replica.high_watermark for replica in replicas]
         for _ in range(round(2 * FENCED_S)):
             await asyncio.sleep(0.5)
             assert not self._is_fenced(broker), "a disk whose fsyncs return has fenced its broker"
-        for writer, acked_count in zip(self._writers, before, strict=True):
-            assert len(writer.acked) > acked_count, "a slow disk has stopped the writes"
+        for replica, offset in zip(replicas, before, strict=True):  # The clients give up sooner.
+            assert replica.high_watermark > offset, "a slow disk has stopped the commits"
 
     async def _one_sync_hangs(self) -> None:
         """Only the writes to that log wait, until the broker is fenced."""

@@ -65,7 +65,7 @@ from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import quorum_pb2
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api import worlds
-from tests.unit.broker.api.worlds import InstantFlusher, Losses
+from tests.unit.broker.api.worlds import Losses
 
 ME = NodeId(1)
 
@@ -235,7 +235,6 @@ class OneBroker:
             losses=Losses(),
             session=self.session,
         )
-        self.replicas._context.flusher = InstantFlusher(SystemClock())
         self.clock = AdvancedClock(SystemClock())
         self.groups = GroupCoordinator(self.config, self.replicas, self.clock)
         find_offset = partial(offset_for_consumer, LongWork())

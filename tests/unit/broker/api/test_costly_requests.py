@@ -4,6 +4,7 @@ to its size and to the data that it may read, counted once. What else is stored 
 import asyncio
 import threading
 import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from itertools import product
 from pathlib import Path
@@ -16,7 +17,7 @@ from broker.api import batch_decoding, transaction_admin
 from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.groups import topic_patterns
-from broker.replica import admission
+from broker.replica import admission, flushing
 from klamm.common import time_slices
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.metadata.records import ConfigRecord, ResourceType
@@ -43,6 +44,8 @@ from tests.unit.broker.api.one_broker import ME, OneBroker, RawClient, write_top
 from tests.unit.broker.api.worlds import batch, partition_image
 
 CALLS_FOR_AN_ELEMENT = 400
+CALLS_FOR_A_FLUSH = {ApiKey.WRITE_SHARE_GROUP_STATE: 300}
+"""Writes to the same share partition wait for each other, so each has its own flush."""
 RESULT_BYTES = 320
 """For an element, besides what it repeats of the request: a result with an error message."""
 CALLS_OF_TIMERS = 200
@@ -78,6 +81,9 @@ KEYS = sorted((ApiKey(key) for key in APIS if versions_with_arrays(ApiKey(key)))
 
 async def check_costs(directory: Path, key: ApiKey, versions: list[int]) -> None:
     async with OneBroker(directory).serving() as broker, AsyncExitStack() as stack:
+        # The start of another thread would count as memory that the request has kept.
+        threads = stack.enter_context(ThreadPoolExecutor(1))
+        stack.enter_context(mock.patch.object(flushing, "_THREADS", threads))
         await prepare(broker)
         stack.enter_context(quick_collections())
         # A pause between turns makes calls, and their number would depend on the machine's speed.
@@ -105,7 +111,8 @@ async def check_costs(directory: Path, key: ApiKey, versions: list[int]) -> None
                 assert cost.response_bytes <= 2 * cost.request_bytes + results_bytes + data_bytes, (
                     case
                 )
-                assert cost.calls <= 2 * once.calls + count * CALLS_FOR_AN_ELEMENT, case
+                calls = CALLS_FOR_AN_ELEMENT + CALLS_FOR_A_FLUSH.get(key, 0)
+                assert cost.calls <= 2 * once.calls + count * calls, case
                 assert cost.kept_bytes <= KEPT_BYTES + stored_bytes, case
 
 

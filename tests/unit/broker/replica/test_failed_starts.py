@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.disk.last_use import BROKER_EPOCH
+from broker.replica.disk.last_use import BOOT_ID, BROKER_EPOCH
 from klamm.common.errors import StartError
 from klamm.common.ids import NO_NODE
 from klamm.common.request_limits import INCARNATIONS_MAX
@@ -32,6 +32,11 @@ async def cut_the_power(files: SimFiles, replicas: Replicas) -> None:
     files.crash(Random(0))
 
 
+async def cut_the_power_of_the_released_version(files: SimFiles, replicas: Replicas) -> None:
+    files.crash(Random(0))
+    files.replace_content(replicas.directory / BOOT_ID, b"monday\n")
+
+
 async def tear_the_last_batch(files: SimFiles, replicas: Replicas) -> None:
     files.replace_content(SEGMENT, files.content(SEGMENT)[:-3])
 
@@ -48,7 +53,8 @@ async def damage_a_length(files: SimFiles, replicas: Replicas) -> None:
     ("end", "boot_id", "reports"),
     [
         (stop, "tuesday", []),
-        (cut_the_power, "tuesday", PERHAPS),
+        (cut_the_power, "tuesday", []),
+        (cut_the_power_of_the_released_version, "tuesday", PERHAPS),
         (tear_the_last_batch, "monday", PERHAPS),
         (damage_a_length, "monday", CERTAIN),
     ],
