@@ -285,20 +285,25 @@ class LogDirectory:
         return topic_id
 
     def _restore_topic_id(self, name: TopicPartition) -> TopicId | None:
-        """Rewrite `partition.metadata` if a power failure lost it before it was synced. Returns the
+        """Rewrite `partition.metadata` if it was lost before it was synced. Returns the
         topic id, or None if the file is missing or corrupt for another reason.
 
         Raises:
             OSError.
         """
-        if self.last_use.is_all_durable:
-            return None
         path = self._path(name)
+        # Without a reboot, a remount can still have left the file empty beside flushed records.
+        if self.last_use.is_all_durable and not self._is_empty_beside_records(path):
+            return None
         topic_ids = recreated_topic_ids(self._files.list(path))
         if len(topic_ids) != 1 or _intact_copy(self._read(path, PARTITION_METADATA) or b""):
             return None
         self._write(path, PARTITION_METADATA, _encode_partition_metadata(name, topic_ids[0]))
         return topic_ids[0]
+
+    def _is_empty_beside_records(self, path: Path) -> bool:
+        content = self._read(path, PARTITION_METADATA)
+        return content is not None and not content.strip(b"\0") and self._has_records(path)
 
     def _recover_log(
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from broker.replica.disk.last_use import BOOT_ID
+from broker.replica.disk.log_directory import PARTITION_METADATA
 from broker.replica.follower import PartitionResponse
 from klamm.common.ids import NO_NODE, Epoch, Offset
 from klamm.storage.record_batch import assign_offsets
@@ -90,6 +91,16 @@ async def test_a_second_power_failure_does_not_hide_a_damaged_tail(seed: int) ->
     replicas = await start(files, "wednesday")
     replicas.publish(partition_image(replicas=(ME, TWO), leader=NO_NODE))
     assert replicas.losses.reported == PERHAPS_LOST
+
+
+async def test_a_new_partition_survives_a_remount_without_a_reboot(tmp_path: Path) -> None:
+    """Its records are flushed before `partition.metadata` is."""
+    replicas = await booted(tmp_path, "monday/original")
+    await replicas.manager.save_log_starts()
+    replicas.publish(partition_image(replicas=(ME, TWO), isr=(ME,)))
+    append(replicas, b"1")
+    (tmp_path / "orders-0" / PARTITION_METADATA).write_bytes(b"")
+    assert await reports_at_start(tmp_path, "monday/original") == NOTHING
 
 
 async def test_a_disk_that_has_lied_about_fsync_is_reported(tmp_path: Path) -> None:
