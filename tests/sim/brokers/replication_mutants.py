@@ -152,7 +152,7 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
 
 RECORDS = "records"
 DISKS = "disks"
-POWER = "power"
+RELEASED = "released version"
 LEADERS = "leaders"
 DECAY = "decay"
 
@@ -164,10 +164,10 @@ MUTANTS = (
         DISKS,
     ),
     Mutant(
-        "power cuts count as kills",
+        "possible losses are ignored",
         "replicas that may have lost unsynced records stay eligible",
         _patch(losses, "report", _only_what_is_sure),
-        POWER,
+        RELEASED,
     ),
     Mutant(
         "dropped records count as fetched",
