@@ -528,7 +528,7 @@ async def test_a_start_writes_again_only_what_follows_the_recovery_point() -> No
     broker.partition.append_as_leader(unflushed := batch(b"value"), False)
     broker.files.write_back()
     broker.files.kill()
-    await broker.start()
+    await Replicas(DATA, "boot-0", broker.files).manager.load()
     segments = [inode for path, inode in broker.files._names.items() if path.suffix == ".log"]
     assert [change for inode in segments for change in inode.changes] == [(ANY, bytes(unflushed))]
 
