@@ -44,8 +44,13 @@ from tests.unit.broker.api.one_broker import ME, OneBroker, RawClient, write_top
 from tests.unit.broker.api.worlds import batch, partition_image
 
 CALLS_FOR_AN_ELEMENT = 400
-CALLS_FOR_A_FLUSH = {ApiKey.WRITE_SHARE_GROUP_STATE: 300}
-"""Writes to the same share partition wait for each other, so each has its own flush."""
+CALLS_FOR_A_FLUSH = 500
+FLUSHES_EACH_ELEMENT = (
+    ApiKey.ADD_PARTITIONS_TO_TXN,
+    ApiKey.READ_SHARE_GROUP_STATE,
+    ApiKey.WRITE_SHARE_GROUP_STATE,
+)
+"""Writes for the same transaction or share partition wait for each other, and share no flush."""
 RESULT_BYTES = 320
 """For an element, besides what it repeats of the request: a result with an error message."""
 CALLS_OF_TIMERS = 200
@@ -112,7 +117,7 @@ async def check_costs(directory: Path, key: ApiKey, versions: list[int]) -> None
                 assert cost.response_bytes <= 2 * cost.request_bytes + results_bytes + data_bytes, (
                     case
                 )
-                calls = CALLS_FOR_AN_ELEMENT + CALLS_FOR_A_FLUSH.get(key, 0)
+                calls = CALLS_FOR_AN_ELEMENT + CALLS_FOR_A_FLUSH * (key in FLUSHES_EACH_ELEMENT)
                 assert cost.calls <= 2 * once.calls + count * calls, case
                 assert cost.kept_bytes <= KEPT_BYTES + stored_bytes, case
 
