@@ -135,7 +135,7 @@ def _check_same(nodes: Nodes, root: Path, taken: dict[str, Any], before: dict[st
         partition["partition_epoch"] = jump
     assert after["topics"] == before["topics"]
     assert after["brokers"] == before["brokers"]
-    assert [topic["configs"] for topic in after["topics"]] == [CONFIGS]
+    assert {topic["name"]: topic["configs"] for topic in after["topics"]}[TOPIC] == CONFIGS
     back_up(nodes, root / "again.klamm", node=1)
     first, again = (
         read(SystemFiles(), root / name).image for name in ("monday.klamm", "again.klamm")
