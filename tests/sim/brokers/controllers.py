@@ -60,8 +60,6 @@ class SimulatedControllers:
         self.silent_brokers: Callable[[], set[NodeId]] = set
         """As `FailureDetector.silent` on the active controller."""
         self.on_written: Callable[[], None] = lambda: None
-        self.on_joined: Callable[[TopicId, int, Epoch, NodeId], None] = lambda *_: None
-        """Called with a partition, its leader epoch, and a follower that was added to its ISR."""
         self._ids = ids
         self._view = View()
         self._failover = failover.Progress()
@@ -214,17 +212,7 @@ class SimulatedControllers:
             ApiError, LeaseHeldError.
         """
         decision = isr.alter(self._view, sender, uptime, changes, self.silent_brokers())
-        before = self.image.topics.by_id
         self._write(*decision.records)
-        for change in changes:
-            if change.topic_id in before and decision.records:
-                old = before[change.topic_id].partitions[change.partition]
-                new = self.image.topics.by_id[change.topic_id].partitions[change.partition]
-                for member in new.isr:
-                    if member not in old.isr:
-                        self.on_joined(
-                            change.topic_id, change.partition, change.leader_epoch, member
-                        )
         return decision.results
 
     def elections_outside_isr(self, topic: str, index: int) -> list[Epoch]:

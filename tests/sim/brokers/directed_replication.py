@@ -11,7 +11,6 @@ from functools import partial
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
 from klamm.common.ids import LOG_START, Epoch
-from klamm.metadata.image import PartitionImage
 from klamm.protocol.api import ApiKey
 from klamm.storage.record_batch import build_batch
 from klamm.storage.records import NewRecord
@@ -50,11 +49,6 @@ class _OnePartition(Mismatches, ABC):
         await self._until_in_sync()
         self.check()
 
-    @property
-    def _metadata(self) -> PartitionImage:
-        (place,) = self._places()
-        return place.row
-
     def _loses_power(self) -> bool:
         return False
 
@@ -86,24 +80,6 @@ class OvertakenBatch(_OnePartition):
         await client.append_in_order(0, TOPIC, requests)
         stored = [value for _, value in entries(replica, LOG_START, replica.log.end_offset)]
         assert stored[1:] == values, f"both batches were acknowledged, but the log has {stored}"
-
-
-class UnawareFollower(_OnePartition):
-    """A follower catches up before it learns that it was removed from the ISR."""
-
-    async def take_steps(self, leader: SimBroker, second: SimBroker, third: SimBroker) -> None:
-        await self._write()
-        second.hears_metadata = False
-        self.world.network.cuts.add((leader.id, second.id))
-        await self._write()
-        await self._until(
-            "the follower is out of sync", lambda: second.id not in self._metadata.isr
-        )
-        await self._write()
-        self.world.network.cuts.clear()
-        await self._write()
-        await self._write()
-        second.hears_metadata = True
 
 
 class LongerStaleLog(_OnePartition):

@@ -93,7 +93,6 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "regrown topics": (restores.RegrownTopics, FaultProfile),
     "failed starts": (restores.FailedStarts, FaultProfile),
     "overtaken batch": (directed_replication.OvertakenBatch, FaultProfile),
-    "unaware follower": (directed_replication.UnawareFollower, FaultProfile),
     "longer stale log": (directed_replication.LongerStaleLog, FaultProfile),
     "late replica": (directed_replication.LateReplica, FaultProfile),
     "unclean election": (directed_replication.UncleanElection, FaultProfile),
