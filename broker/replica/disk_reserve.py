@@ -32,6 +32,10 @@ much. Only whole segments are deleted, so one that fills the disk would leave re
 do."""
 
 
+CHECKPOINTS_SHARE = 0.05
+"""The share of the reserve that is needed to rewrite the checkpoint files."""
+
+
 class Priority(Enum):
     """The kind of writer. The value is the share of the reserve that must stay free."""
 
@@ -95,6 +99,16 @@ class DiskReserve:
             self._unchecked_bytes = 0
             raise self._no_space_error(free_bytes, reserve_bytes)
         self._refused_bytes = 0
+
+    def check_room_for_checkpoints(self) -> None:
+        """Check that the checkpoint files can be rewritten.
+
+        Raises:
+            NoSpaceError: Even the reserve is used up.
+        """
+        free_bytes, reserve_bytes = self._measure()
+        if free_bytes < reserve_bytes * CHECKPOINTS_SHARE:
+            raise self._no_space_error(free_bytes, reserve_bytes)
 
     def segment_bytes_max(self) -> int:
         """The limit for the size of a segment on this disk."""

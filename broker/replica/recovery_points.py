@@ -56,7 +56,7 @@ async def _checkpoint_each(
         token = partition.log.validity_token
         if log_directory.is_recorded_as_flushed(partition.name, partition.log):
             recovery_point = partition.log.end_offset
-        elif partition.is_usable:
+        elif partition.is_usable and not partition.log.is_truncating:
             try:
                 recovery_point = await _checkpoint(partition, log_directory)
             except (OSError, StorageError) as error:

@@ -141,7 +141,8 @@ class Retention:
     @property
     def has_deleted_records_on_disk(self) -> bool:
         """Whether earlier records may still be on the disk."""
-        return self._is_removing or self._start > self._log.log_start_offset
+        log = self._log
+        return self._is_removing or log.is_truncating or self._start > log.log_start_offset
 
     def raise_to(self, start: Offset) -> None:
         """Raise the log start offset. Readers no longer see earlier records; segments are deleted

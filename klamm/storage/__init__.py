@@ -9,6 +9,7 @@
     log_config        a log's configuration
     disk_errors       classifies errors as lack of space, damaged data or a failed device
     failure           rejects all calls after a failed write or fsync
+    truncation        the file operations of a truncation, which the next flush carries out
     recovery          repairs a log when it is opened after a crash
     scan              checks a segment batch by batch
     tails             checks only the ends of segments that were flushed
@@ -38,6 +39,7 @@
     checksummed_text  adds checksums to text files
     lost_sectors      distinguishes sectors that a power failure left unwritten from other damage
     files             the file system interface, which the simulator also implements
+    sync_timer        tells a slow fsync from one that hangs
     page_cache        reads that fail instead of waiting for the disk
     ranges            a set of byte ranges in a file
 

@@ -163,9 +163,12 @@ class EpochCheckpoint:
                     self.sync()
                 self._last = start
 
-    def trial_read_for_append(self) -> None:
-        """Read what the kernel needs in order to append a line."""
-        read_last_byte(self._files, self._path)
+    def trial_read_for_append(self, epoch: Epoch) -> None:
+        """Read what the kernel needs in order to append a line, if a batch with this epoch needs
+        one."""
+        last = self._last
+        if last is None or last[0] != epoch:
+            read_last_byte(self._files, self._path)
 
     def note_log_start(self, offset: Offset) -> None:
         """Write where the log begins, unless the file has it."""

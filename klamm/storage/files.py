@@ -24,6 +24,7 @@ from typing import Protocol
 
 from klamm.storage import page_cache
 from klamm.storage.disk_errors import NO_SPACE
+from klamm.storage.sync_timer import SyncTimer
 
 Buffer = bytes | bytearray | memoryview
 
@@ -133,6 +134,8 @@ class File(Protocol):
 
 class Files(Protocol):
     """The operations of a file system that logs need."""
+
+    sync_timer: SyncTimer
 
     def open(self, path: Path) -> File:
         """Open a file for reading and appending. It is created if it does not exist."""
@@ -306,10 +309,15 @@ _OPEN_LOCK = threading.Lock()
 class SystemFile:
     """A file of the operating system."""
 
-    __slots__ = ("_descriptor", "_path", "_size")
+    __slots__ = ("_descriptor", "_path", "_size", "_sync_timer")
 
     def __init__(
-        self, path: Path, size: int | None = None, *, flags: int = os.O_RDWR | os.O_CREAT
+        self,
+        path: Path,
+        sync_timer: SyncTimer,
+        size: int | None = None,
+        *,
+        flags: int = os.O_RDWR | os.O_CREAT,
     ) -> None:
         """Open the file immediately, with the `flags` of `os.open`. If `size` is given, the file
         must exist, and is only opened, for reading and writing, when it is first needed."""
@@ -317,6 +325,7 @@ class SystemFile:
         """None once the file was opened, or closed."""
         self._descriptor: Descriptor | None = None
         self._size = size or 0
+        self._sync_timer = sync_timer
         if size is None:
             self._open_once(flags)
             self._size = os.fstat(self._fd).st_size
@@ -401,7 +410,8 @@ class SystemFile:
 
     def sync(self) -> None:
         descriptor = self._open_descriptor  # Another thread may close the file meanwhile.
-        _sync(descriptor.number)
+        with self._sync_timer.timing():
+            _sync(descriptor.number)
 
     def fileno(self) -> int:
         return self._fd
@@ -413,23 +423,26 @@ class SystemFile:
 class SystemFiles:
     """The operating system's files."""
 
+    def __init__(self) -> None:
+        self.sync_timer = SyncTimer()
+
     def open(self, path: Path) -> SystemFile:
-        return SystemFile(path)
+        return SystemFile(path, self.sync_timer)
 
     def open_existing(self, path: Path) -> SystemFile | None:
         try:
-            return SystemFile(path, flags=os.O_RDWR)
+            return SystemFile(path, self.sync_timer, flags=os.O_RDWR)
         except FileNotFoundError:
             return None
 
     def open_to_read(self, path: Path) -> SystemFile | None:
         try:
-            return SystemFile(path, flags=os.O_RDONLY)
+            return SystemFile(path, self.sync_timer, flags=os.O_RDONLY)
         except FileNotFoundError:
             return None
 
     def open_later(self, path: Path, size: int) -> SystemFile:
-        return SystemFile(path, size)
+        return SystemFile(path, self.sync_timer, size)
 
     def exists(self, path: Path) -> bool:
         return os.path.exists(path)
@@ -462,7 +475,8 @@ class SystemFiles:
     def sync_directory(self, path: Path) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            _sync(fd)
+            with self.sync_timer.timing():
+                _sync(fd)
         finally:
             os.close(fd)
 

@@ -11,8 +11,8 @@ files consistent. The log's *owner* is the code that uses it, such as a broker's
 keep its own files in the same directory.
 
 A log is used from a single thread or event loop. Only `flush`, `checkpoint` and file deletion may
-run in another thread, concurrently with appends and reads. A truncation blocks until they finish.
-To avoid blocking, an event loop uses `between_flushes` before it detaches or replaces segments.
+run in another thread, concurrently with appends and reads. To avoid waiting for them, an event loop
+uses `between_flushes` before it detaches or replaces segments, and only begins its truncations.
 
 After a write or sync fails, the contents of the disk are unknown, so every call raises StorageError
 until the log is reopened (see `failure`).
@@ -20,17 +20,17 @@ until the log is reopened (see `failure`).
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from klamm.common.errors import ApiError, CorruptLogError, ErrorCode
+from klamm.common.errors import ApiError, CorruptLogError, DefiniteError, ErrorCode
 from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
 from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.epochs import EpochChain
 from klamm.storage.failure import Failure
-from klamm.storage.files import Buffer, Files, FileSlice, unless_disk_is_full
+from klamm.storage.files import Buffer, Files, FileSlice
 from klamm.storage.flushed import FlushedLog, describe, reopen
 from klamm.storage.log_config import LogConfig as LogConfig
 from klamm.storage.log_config import OnCorruption
@@ -41,6 +41,7 @@ from klamm.storage.segment import Segment, reading
 from klamm.storage.segment_indexes import SAVE_INTERVAL_BYTES, SAVE_INTERVAL_RECORDS
 from klamm.storage.segment_reader import SegmentReader
 from klamm.storage.segments import Segments
+from klamm.storage.truncation import OnTruncation, Truncation, UnfinishedTruncation
 
 Version = tuple[int, Offset]
 
@@ -57,13 +58,8 @@ class CoarseEnd(NamedTuple):
     by_bytes: int
 
 
-class Truncation(NamedTuple):
-    """A truncation that is about to begin."""
-
-    kept_up_to: Offset
-    """The lowest offset at which the log can end if a crash interrupts the truncation."""
-    end_offset: Offset
-    """The log end offset after the truncation."""
+class LogBusyError(DefiniteError):
+    """Another thread is flushing the log, so nothing was done. Try again later."""
 
 
 class _FailedAppend(NamedTuple):
@@ -118,11 +114,9 @@ class Log:
         self._saved_version: Version | None = None
         self._coarse_end_at_save: CoarseEnd | None = None
         self._snapshot_end = LOG_START
-        self.before_truncation: Callable[[Truncation], None] = lambda _: None
-        """A hook for the owner to durably invalidate its files before records are truncated.
-
-        If the hook raises, the log is not truncated.
-        """
+        self.on_truncation: OnTruncation = lambda _: lambda: None
+        """Set by an owner that saves anything about the log's records."""
+        self._unfinished: list[UnfinishedTruncation] = []
         self.validity_token = ValidityToken()
 
     @classmethod
@@ -213,7 +207,7 @@ class Log:
         Raises:
             OSError: The files could not be examined.
         """
-        if self._failed_append is not None:
+        if self._failed_append is not None or self._unfinished:
             return None
         return describe(self.files, self.directory, self._segments, self.epochs)
 
@@ -233,8 +227,13 @@ class Log:
 
     @property
     def is_flushed(self) -> bool:
-        """Whether all records are known to be durable."""
-        return self.end_offset <= self.flushed_offset
+        """Whether all records and truncations are known to be durable."""
+        return self.end_offset <= self.flushed_offset and not self._unfinished
+
+    @property
+    def is_truncating(self) -> bool:
+        """Whether a truncation waits for the next `flush`. Nothing can be appended until then."""
+        return bool(self._unfinished)
 
     @property
     def active_segment(self) -> Segment:
@@ -344,6 +343,7 @@ class Log:
             StorageError: The disk has failed, now or before.
         """
         self._ensure_usable()
+        assert not self._unfinished, "the deleted records are still in the files"
         if headers is None:
             headers = headers_in_order(batches, self.end_offset, self.epochs.last_epoch)
         assert not headers or headers[0].base_offset == self.epochs.end_offset, "they come next"
@@ -370,8 +370,8 @@ class Log:
         """Whether appending a batch with this leader epoch might require a disk read."""
         return not self._segments.active.was_just_written or epoch != self.epochs.last_epoch
 
-    def trial_read_for_append(self) -> None:
-        """Perform the reads that `append` will need, without writing (see `page_cache`).
+    def trial_read_for_append(self, epoch: Epoch) -> None:
+        """Perform the reads that an append in this leader epoch will need (see `page_cache`).
 
         Raises:
             OSError, StorageError: The data could not be read.
@@ -379,7 +379,7 @@ class Log:
         self._ensure_usable()
         self._segments.active.trial_read_for_append()
         if self._checkpoint is not None:
-            self._checkpoint.trial_read_for_append()
+            self._checkpoint.trial_read_for_append(epoch)
 
     def append_placeholder(self, batch: Buffer) -> None:
         """Append a placeholder for a batch that no replica has (`damaged_batch.lost_batch`)."""
@@ -388,13 +388,13 @@ class Log:
         active.file.verified.cut(active.size_bytes - len(batch))
 
     def roll(self) -> None:
-        """Begin a new segment, unless the active one is empty.
+        """Begin a new segment, unless the active one is empty or the log `is_truncating`.
 
         Raises:
             NoSpaceError, StorageError: See `append`.
         """
         self._ensure_usable()
-        if self._segments.active.size_bytes:
+        if self._segments.active.size_bytes and not self._unfinished:
             with self._failure.attempting("roll", Operation.WRITE):
                 self._roll()
             self._segments.seal_closed()
@@ -470,12 +470,15 @@ class Log:
             waiting_for_disk(),
             self._failure.writing("roll back a partial append to"),
         ):
-            segments.remove_after(active)
+            segments.remove_files(segments.take_after(active))
             segments.durable_end = min(segments.durable_end, end)
             if active.end_offset == end:
                 active.file.rollback_append(size_bytes)
             else:
-                active.truncate(size_bytes, end)
+                try:
+                    active.hide_from(size_bytes, end)
+                finally:
+                    active.file.truncate(size_bytes)
 
     # Reads.
 
@@ -574,21 +577,23 @@ class Log:
     # Flushes and checkpoints.
 
     def flush(self) -> Offset:
-        """Make all appended batches durable. May be called in another thread.
+        """Make all appended batches and truncations durable. May be called in another thread.
 
         Returns:
             The offset up to which the log is durable, which is its end offset when the flush began.
             If the log is already closed, nothing is flushed.
 
         Raises:
-            UnflushedError: Too many files are open to sync the directory; the next flush repeats
-                that.
+            UnflushedError: Too many files are open, or the disk is too full to finish a
+                truncation; the next flush tries again.
             StorageError: The disk has failed, now or before. It is unknown what is durable.
         """
         with self._disk_lock:
             if self._closed:
                 return self._segments.durable_end
             self._failure.check()
+            if self._unfinished:
+                self._finish_truncations()
             end = self.end_offset
             with self._failure.attempting("sync", Operation.SYNC):
                 if self._checkpoint is not None:
@@ -660,11 +665,10 @@ class Log:
             UnflushedError: The disk is full, or too many files are open.
             StorageError: The disk failed.
         """
-        end = self.flush()
         with self._disk_lock:
+            end = self.flush()
             if self._closed or self._checkpoint is None:  # The topic may have been deleted.
                 return end
-            self._failure.check()
             with self._failure.attempting("write a checkpoint of", Operation.CHECKPOINT):
                 self._checkpoint.note_log_start(self.log_start_offset)
             with self._failure.attempting("sync", Operation.SYNC):
@@ -678,7 +682,21 @@ class Log:
     # Truncations and deletions.
 
     def truncate_to(self, offset: Offset) -> Offset:
-        """Durably delete all records at or after `offset`.
+        """Like `begin_truncation_to`, but waits for any flush, and is durable once it returns."""
+        with self._disk_lock:
+            try:
+                return self.begin_truncation_to(offset)
+            finally:
+                self._finish_truncations()
+
+    def truncate_fully_and_start_at(self, offset: Offset, epoch: Epoch = NO_EPOCH) -> None:
+        """Like `begin_full_truncation`, but waits for any flush, and is durable once it returns."""
+        with self._disk_lock:
+            self.begin_full_truncation(offset, epoch)
+            self._finish_truncations()
+
+    def begin_truncation_to(self, offset: Offset) -> Offset:
+        """Delete all records at or after `offset`. The next `flush` deletes them from the files.
 
         If `offset` is below the log start offset, the log becomes empty at its start offset, and
         the epoch before that offset becomes unknown.
@@ -688,61 +706,85 @@ class Log:
                 result is less than `offset`.
 
         Raises:
+            LogBusyError: The log is unchanged.
             CorruptLogError: The log is damaged. It is unchanged, or truncated if `validity_token`
                 has changed.
-            NoSpaceError: The disk is full, or too many files are open; the log is unchanged.
+            NoSpaceError: Too many files are open; the log is unchanged.
             StorageError: The disk failed.
         """
-        self.undo_failed_append()
-        self._ensure_usable()
-        if offset >= self.end_offset:
-            return self.end_offset
-        if offset <= self.log_start_offset:
-            epoch = self.epochs.start.epoch if offset == self.log_start_offset else NO_EPOCH
-            self.truncate_fully_and_start_at(self.log_start_offset, epoch)
-            return self.end_offset
-        segment = self._segments.find(Offset(offset - 1))
-        with self._disk_lock, self._failure.writing("truncate"):
+        with self._unless_busy(), self._failure.writing("truncate"):
+            if offset >= self.end_offset:
+                return self.end_offset
+            if offset <= self.log_start_offset:
+                epoch = self.epochs.start.epoch if offset == self.log_start_offset else NO_EPOCH
+                self.begin_full_truncation(self.log_start_offset, epoch)
+                return self.end_offset
+            segment = self._segments.find(Offset(offset - 1))
             with reading(segment):
                 position = segment.indexes.position_of(offset)
                 for _, header in segment.file.walk(position):
                     offset = Offset(header.base_offset)
                     break
-            self.before_truncation(Truncation(kept_up_to=offset, end_offset=offset))
-            self._segments.remove_replaced()
-            self._segments.remove_after(segment)
+            truncation = Truncation(kept_up_to=offset, end_offset=offset)
+            unfinished = UnfinishedTruncation(
+                kept_up_to=truncation.kept_up_to,
+                invalidate_owner_files=self.on_truncation(truncation),
+                removed=self._segments.take_after(segment),
+                last=segment,
+                position=position,
+            )
+            self._unfinished.append(unfinished)
             try:
-                segment.truncate(position, offset)
+                segment.hide_from(position, offset)
             finally:
                 self._on_truncated(self.epochs.truncate(offset))
         return offset
 
-    def truncate_fully_and_start_at(self, offset: Offset, epoch: Epoch = NO_EPOCH) -> None:
-        """Delete all records, and continue at `offset`. Durable once it returns.
+    def begin_full_truncation(self, offset: Offset, epoch: Epoch = NO_EPOCH) -> None:
+        """Delete all records, and continue at `offset`. The next `flush` changes the files.
 
-        A crash in the meantime leaves a part of the old log, or an empty one that starts at 0.
+        A crash during that flush leaves a part of the old log, or an empty one that starts at 0.
 
         Args:
             epoch: The epoch of the record before `offset`, if known, for example from a snapshot
                 id. A partition's log accepts only the epoch that precedes its current start.
+
+        Raises:
+            LogBusyError: The log is unchanged.
+            StorageError: The disk has failed.
         """
-        self.undo_failed_append()
-        self._ensure_usable()
-        with self._disk_lock, self._failure.writing("truncate"):
-            self.before_truncation(Truncation(kept_up_to=LOG_START, end_offset=offset))
-            self._segments.remove_replaced()
-            self._segments.remove_all()
-            # Update the checkpoint first, or recovery would report the old segments as missing.
-            if self._checkpoint is not None:
-                if epoch == NO_EPOCH:
-                    self._checkpoint.clear()
-                with unless_disk_is_full():
-                    self._checkpoint.note_log_start(offset)
-                self._checkpoint.sync()
-            self._segments.create_first(offset, self.config.index_interval_bytes)
-            self.files.sync_directory(self.directory)
+        with self._unless_busy():
+            truncation = Truncation(kept_up_to=LOG_START, end_offset=offset)
+            removed = self._segments.take_all(offset, self.config.index_interval_bytes)
+            unfinished = UnfinishedTruncation(
+                kept_up_to=truncation.kept_up_to,
+                invalidate_owner_files=self.on_truncation(truncation),
+                removed=removed,
+                last=self._segments.active,
+                position=None,
+                clears_epochs=epoch == NO_EPOCH,
+            )
+            self._unfinished.append(unfinished)
             self._missing_from = None
             self._on_truncated(EpochChain().begin_at(OffsetAndEpoch(epoch=epoch, offset=offset)))
+
+    @contextmanager
+    def _unless_busy(self) -> Iterator[None]:
+        """Hold the lock of a usable log, without waiting for it."""
+        if not self._disk_lock.acquire(blocking=False):
+            raise LogBusyError(f"{self.directory} is being flushed")
+        try:
+            self._ensure_usable()
+            yield
+        finally:
+            self._disk_lock.release()
+
+    def _finish_truncations(self) -> None:
+        """Call this with the lock held."""
+        with self._failure.writing("truncate"):
+            while self._unfinished and not self.has_failed:
+                self._unfinished[0].finish(self._segments, self._checkpoint)
+                del self._unfinished[0]
 
     def _on_truncated(self, epochs: EpochChain) -> None:
         self.epochs = epochs
@@ -811,7 +853,7 @@ class Log:
     def unless_truncated(self, token: ValidityToken, write: Callable[[], None]) -> None:
         """Call `write` if `token` is still current. May be called in another thread.
 
-        Truncation is blocked during the call, so `before_truncation` always sees what was written.
+        Truncation is blocked during the call, so `on_truncation` always sees what was written.
         """
         with self._disk_lock:
             if token.is_current:
@@ -857,6 +899,8 @@ class Log:
         self._saved_version = None  # The index files may change.
         try:
             self.undo_failed_append()
+            if self._failure.reason is None and self._unfinished:
+                self.flush()
             if self._failure.reason is None and self.end_offset > self.log_start_offset:
                 if not durably:
                     self.checkpoint()  # Recovery may have written the indexes of other segments.

@@ -322,6 +322,7 @@ class Recoverer:
         if segment.size_bytes - position < HEADER_BYTES:
             if next_base is None or next_base - segment.base_offset > RELATIVE_OFFSET_MAX:
                 return None
+            segment.file.hide_from(position)
             segment.file.truncate(position)
             header = append_damaged(segment, missing_batch(end, next_base, epoch))
         else:
@@ -406,6 +407,7 @@ class Recoverer:
                 is_unwritten=self._is_unflushed and (is_cut_short or has_hole),
             )
         )
+        segment.file.hide_from(damage.position)
         segment.file.truncate(damage.position)
 
     def _record_truncation(self, truncation: RecoveryTruncation) -> None:

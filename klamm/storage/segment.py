@@ -188,15 +188,15 @@ class Segment:
                 position = self.indexes.position_of(offset)
         self.file.rewrite_from(position)
 
-    def truncate(self, position: int, to: Offset) -> None:
-        """Truncate the file at `position`, where the batch with offset `to` begins. Durable
-        afterwards.
+    def hide_from(self, position: int, to: Offset) -> None:
+        """End the segment at `position`, where the batch with offset `to` begins. The caller then
+        has to truncate the file.
 
         Raises:
-            CorruptLogError: The file was truncated, but what remains is damaged.
+            CorruptLogError: The segment ends there, but what remains is damaged.
         """
         is_index_right = self.indexes.is_time_index_right_at(to)
-        self.file.truncate(position)
+        self.file.hide_from(position)
         self._first_timestamp_ms = None
         self.indexes.truncate(position, to, is_index_right=is_index_right)
 

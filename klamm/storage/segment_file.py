@@ -63,8 +63,8 @@ class SegmentFile:
     def __init__(
         self, files: Files, path: Path, base_offset: Offset, size_bytes: int | None
     ) -> None:
-        """If `size_bytes` is given, the file exists with this size, and is opened when it is
-        needed. Otherwise it is opened or created now."""
+        """If `size_bytes` is given, the file exists with this size or awaits `create`, and is
+        opened when it is needed. Otherwise it is opened or created now."""
         self.path = path
         self.base_offset = base_offset
         self.state = FileState.ACTIVE
@@ -78,10 +78,12 @@ class SegmentFile:
         self._files = files
         self._file = files.open(path) if size_bytes is None else files.open_later(path, size_bytes)
         self._on_use: Callable[[], None] | None = None
+        self._hidden_from: int | None = None
 
     @property
     def size_bytes(self) -> int:
-        return self._file.size
+        hidden_from = self._hidden_from  # Another thread may reset it.
+        return self._file.size if hidden_from is None else hidden_from
 
     @property
     def has_records(self) -> bool:
@@ -161,7 +163,7 @@ class SegmentFile:
                 not the end offset of the batch before it. The error has the position at which the
                 damaged batch begins.
         """
-        end = self._file.size
+        end = self.size_bytes
         expected = None if position else self.base_offset
         window = b""
         window_start = position
@@ -235,11 +237,27 @@ class SegmentFile:
             with suppress(PermissionError):  # Only the file's owner may set it.
                 self.set_modified(modified_ms)
 
+    def hide_from(self, position: int) -> None:
+        """Let the file end at `position` for its readers. Nothing may be appended until `truncate`
+        has followed."""
+        self._hidden_from = position
+        self.verified.cut(position)
+
     def truncate(self, position: int) -> None:
-        """Delete everything from `position` on. Durable afterwards."""
+        """Durably delete everything from `position` on. If the file has readers, call `hide_from`
+        first; this call may then be made in another thread."""
         self._file.truncate(position)
         self._file.sync()
-        self.verified.cut(position)
+        if self._hidden_from == position:
+            self._hidden_from = None
+
+    def create(self) -> None:
+        """Create the empty file, if that was put off because another file had its name."""
+        file = self._files.open(self.path)
+        if self.state is FileState.CLOSED:
+            file.close()
+        else:
+            self._file = file
 
     def sync(self) -> None:
         """Make the batches written so far, and the file's size, durable."""

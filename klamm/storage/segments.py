@@ -59,13 +59,16 @@ class Segments:
             return self.active
         return self._all[bisect_right(self._bases, offset) - 1]
 
-    def begin(self, base_offset: Offset, index_interval_bytes: int) -> None:
+    def begin(
+        self, base_offset: Offset, index_interval_bytes: int, *, with_file: bool = True
+    ) -> None:
         """Create a segment after the active one, which becomes the active one."""
         segment = Segment(
             self._files,
             self._directory,
             base_offset,
             index_interval_bytes,
+            size_bytes=None if with_file else 0,
             open_segments=self.active.open_segments,
         )
         segment.indexes.begin()
@@ -79,30 +82,38 @@ class Segments:
         for segment in self._all[:-1]:
             segment.seal()
 
-    def remove_after(self, segment: Segment) -> None:
-        """Delete the segments after this one, which becomes the active one."""
-        first = self._all.index(segment) + 1
-        self._remove_files(self._all[first:])
-        del self._all[first:], self._bases[first:]
+    def take_after(self, segment: Segment) -> list[Segment]:
+        """Take out and return the segments after this one, which becomes the active one. Their
+        files stay until `remove_files`."""
+        taken = self._take(slice(self._all.index(segment) + 1, None))
         segment.file.unseal()
         self.active = segment
+        return taken
 
-    def remove_all(self) -> None:
-        """Delete the files of all segments, before `create_first`. The segments stay in the list
-        until then, because a log that fails in between is still asked for its offsets."""
-        self.remove_detached()  # A new segment may get one of their names.
-        self._remove_files(self._all)
+    def take_all(self, base_offset: Offset, index_interval_bytes: int) -> list[Segment]:
+        """Like `take_after`, but replace all segments by an empty one, for which the caller has to
+        call `create_file` after `remove_files`."""
+        self.begin(base_offset, index_interval_bytes, with_file=False)
+        return self._take(slice(-1))
 
-    def create_first(self, base_offset: Offset, index_interval_bytes: int) -> None:
-        """Create the only segment, after `remove_all`."""
-        self.begin(base_offset, index_interval_bytes)
-        del self._all[:-1], self._bases[:-1]
+    def _take(self, part: slice) -> list[Segment]:
+        taken = self._all[part]
+        del self._all[part], self._bases[part]
+        for segment in taken:
+            segment.file.close()
+        return taken
 
-    def _remove_files(self, segments: Sequence[Segment]) -> None:
-        for segment in reversed(segments):
+    def remove_files(self, taken: Sequence[Segment]) -> None:
+        """Durably delete the files of segments that were taken out."""
+        for segment in reversed(taken):
             segment.remove()
-        if segments:
+        if taken:
             self._files.sync_directory(self._directory)
+
+    def create_file(self, segment: Segment) -> None:
+        """Durably create the file of the segment that `take_all` has begun."""
+        segment.file.create()
+        self._files.sync_directory(self._directory)
 
     def before(self, offset: Offset) -> tuple[Segment, ...]:
         """Segments whose records are all before `offset`, except for the active one."""

@@ -5,13 +5,14 @@
 
 Each piece of work is a greenlet, so only one of them or the event loop runs at a time, and the seed
 decides which. Whoever needs a lock that paused work holds lets that work go on until it is free.
-The event loop must not wait for the lock of a log, which is held during flushes; see MAY_WAIT.
+A broker's event loop must not wait for the lock of a log, which is held during flushes. Nor may it
+call fsync itself; see MAY_SYNC.
 """
 
 import asyncio
 import contextvars
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Executor
 from contextlib import ExitStack, contextmanager, suppress
 from traceback import walk_stack
@@ -35,8 +36,11 @@ STALL_S = 0.05, 3.0
 WITH_LOCKS = "broker.", "klamm.storage."
 """The packages whose locks are simulated."""
 
-MAY_WAIT = "Log.truncate_to", "Log.truncate_fully_and_start_at"
-"""The functions in which a broker's event loop may wait for a flush. Decision 67 gives reasons."""
+MAY_SYNC = (
+    *("FollowedHistory.adopt", "FollowedHistory.forget", "LogDirectory.keep_as_stray"),
+    *("Log.undo_failed_append", "EpochCheckpoint.note_epochs"),
+)
+"""The functions in which a broker's event loop may call fsync. Decision 67 gives reasons."""
 
 
 class Killed(BaseException):
@@ -152,7 +156,7 @@ class _LogLock(_Lock):
             if not blocking and self._holder is not None:
                 return False
             if blocking and is_on_event_loop():
-                _check_may_wait()
+                _check_callers("wait for a flush", allowed=())
             super().__enter__()
         self._depth += 1
         return True
@@ -169,13 +173,19 @@ class _LogLock(_Lock):
         self.release()
 
 
-def _check_may_wait() -> None:
-    """Check that the caller is within a function of MAY_WAIT, or is no part of a broker."""
+def check_may_sync() -> None:
+    """To be called before each fsync."""
+    if is_on_event_loop():
+        _check_callers("call fsync", allowed=MAY_SYNC)
+
+
+def _check_callers(action: str, allowed: Collection[str]) -> None:
+    """Check that the caller is within an allowed function, or is no part of a broker."""
     frames = [frame for frame, _ in walk_stack(sys._getframe())]
     names = [frame.f_code.co_qualname for frame in frames]
     is_broker = any(frame.f_globals.get("__name__", "").startswith("broker.") for frame in frames)
-    assert not is_broker or any(name in MAY_WAIT for name in names), (
-        f"the event loop would wait for a flush in {names[3:7]}"
+    assert not is_broker or any(name in allowed for name in names), (
+        f"the event loop would {action} in {names[3:10]}"
     )
 
 

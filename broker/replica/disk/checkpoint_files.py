@@ -8,7 +8,7 @@
 module also handles the compaction checkpoint in each partition's own directory.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -21,6 +21,7 @@ from klamm.storage import checkpoint
 from klamm.storage.cleaner import Expiry
 from klamm.storage.files import Files
 from klamm.storage.log import Log
+from klamm.storage.truncation import Truncation
 from klamm.telemetry import metrics
 from klamm.telemetry.logs import logger
 
@@ -140,17 +141,28 @@ class CheckpointFiles:
         """Note that a checkpoint is on the disk."""
         self._marks.on_removed(written_checkpoint.marks)
 
-    def lower_high_watermark(self, name: TopicPartition, limit: Offset) -> None:
-        """Make sure that no later startup mistakes a truncation to `limit` for lost records.
+    def on_truncation(self, name: TopicPartition, truncation: Truncation) -> Callable[[], None]:
+        """Lower the offsets that a truncation would leave beyond the log's end.
 
-        The file is left alone until this process starts its first checkpoint, because it may show
-        losses that the controllers do not know about yet. The broker fetches nothing until then.
-
-        Raises:
-            OSError.
+        Returns a function that writes them, so that no later start mistakes the truncation for lost
+        records. It blocks, and raises OSError.
         """
+        limits = {
+            self._recovery_points: truncation.kept_up_to,
+            self._log_starts: truncation.end_offset,
+        }
+        # That file is left alone until this process starts its first checkpoint, because it may
+        # show losses that the controllers do not know about. The broker fetches nothing until then.
         if name in self._high_watermarks.offsets:
-            self._high_watermarks.lower(name, limit)
+            limits[self._high_watermarks] = truncation.end_offset
+        for file, limit in limits.items():
+            file.lower(name, limit)
+
+        def write() -> None:
+            for file, limit in limits.items():
+                file.write_if_above(name, limit)
+
+        return write
 
     @property
     def recovery_points(self) -> Mapping[TopicPartition, Offset]:
@@ -184,6 +196,7 @@ class CheckpointFiles:
             OSError.
         """
         self._recovery_points.lower(name, limit)
+        self._recovery_points.write_if_above(name, limit)
 
     def log_start(self, name: TopicPartition) -> Offset:
         """The saved log start offset of a log; LOG_START if it has none."""
@@ -196,6 +209,7 @@ class CheckpointFiles:
             OSError.
         """
         self._log_starts.lower(name, limit)
+        self._log_starts.write_if_above(name, limit)
 
 
 def decode_saved(offset: Offset) -> SavedLogState:

@@ -27,6 +27,7 @@ class DirectoryFiles:
     """Implements `Files` for one partition's directory. Thread-safe."""
 
     def __init__(self, files: Files, directory: Path) -> None:
+        self.sync_timer = files.sync_timer
         self._files = files
         self._directory = directory
         self._lock = threading.Lock()

@@ -63,8 +63,9 @@ from klamm.storage import checkpoint
 from klamm.storage.checksummed_text import decode_lines, encode_lines
 from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.files import Files, rewrite_whole, unless_disk_is_full
-from klamm.storage.log import Log, LogConfig, Truncation
+from klamm.storage.log import Log, LogConfig
 from klamm.storage.recovery import RecoveryTruncation
+from klamm.storage.truncation import Truncation
 from klamm.telemetry import metrics
 from klamm.telemetry.logs import logger
 
@@ -222,6 +223,7 @@ class LogDirectory:
                 self.checkpoint_files.forget_recovery_point(name)
             else:
                 partitions[name] = opened
+        in_parallel(_flush_recovered, [opened.log for opened in partitions.values()])
         self._load_progress = None
         return partitions
 
@@ -359,23 +361,23 @@ class LogDirectory:
                 self.checkpoint_files.lower_log_start(name, end_offset)
         checkpoint.invalidate_cleaner_checkpoint(self._files_in(name), self._path(name), end_offset)
 
-    def _before_truncation(self, name: TopicPartition, truncation: Truncation) -> None:
-        """Lower the offsets on the disk that the truncation would leave beyond the log's end.
+    def _on_truncation(self, name: TopicPartition, truncation: Truncation) -> Callable[[], None]:
+        """See `OnTruncation`."""
+        write_offsets = self.checkpoint_files.on_truncation(name, truncation)
+        files = self._files_in(name)  # By the time of the flush, the topic may be recreated.
+        path = self._path(name)
 
-        Raises:
-            OSError: The disk failed.
-            NoSpaceError: The disk is full, or too many files are open.
-        """
-        try:
-            self.checkpoint_files.lower_recovery_point(name, truncation.kept_up_to)
-            self.checkpoint_files.lower_log_start(name, truncation.end_offset)
-            self.checkpoint_files.lower_high_watermark(name, truncation.end_offset)
-            files = self._files_in(name)
-            checkpoint.invalidate_cleaner_checkpoint(files, self._path(name), truncation.kept_up_to)
-        except OSError as error:
-            if is_resource_shortage(error, Operation.WRITE):
-                raise classify(error, Operation.WRITE, "write to", self._directory) from error
-            raise
+        def invalidate() -> None:
+            try:
+                write_offsets()
+                checkpoint.invalidate_cleaner_checkpoint(files, path, truncation.kept_up_to)
+            except OSError as error:
+                operation = Operation.CHECKPOINT
+                if is_resource_shortage(error, operation):
+                    raise classify(error, operation, "write to", self._directory) from error
+                raise
+
+        return invalidate
 
     def _mark_truncated(
         self, name: TopicPartition, topic_id: TopicId, truncation: RecoveryTruncation
@@ -411,7 +413,7 @@ class LogDirectory:
             log = Log.reopen(self._files_in(name), path, config, flushed.log)
             if log is None:
                 return None
-            log.before_truncation = partial(self._before_truncation, name)
+            log.on_truncation = partial(self._on_truncation, name)
             producers = ProducerStateManager()
             if flushed.has_producers:
                 producers = self._load_producers(path, log)
@@ -623,7 +625,7 @@ class LogDirectory:
         log = opened.log
         try:
             log.undo_failed_append()
-            if log.end_offset > log.log_start_offset or log.has_failed:
+            if log.end_offset > log.log_start_offset or log.has_failed or log.is_truncating:
                 log.flush()  # First, because the disk may be too full for the other files.
             # Without a whole snapshot, the next start would read the log's tail.
             has_snapshot = not opened.producers.has_state or log.has_snapshot_up_to(log.end_offset)
@@ -673,7 +675,7 @@ class LogDirectory:
             on_checked=self._on_checked,
             before_recovery_truncation=partial(self._mark_truncated, name, topic_id),
         )
-        log.before_truncation = partial(self._before_truncation, name)
+        log.on_truncation = partial(self._on_truncation, name)
         if (
             log.end_offset == self.checkpoint_files.recovery_points.get(name)
             and not log.recovery.truncations
@@ -770,6 +772,14 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
         return durable_offset
 
     return save
+
+
+def _flush_recovered(log: Log) -> None:
+    """Flush what a killed process may have left in the page cache. A replica can neither fetch nor
+    commit before that, and once the broker is running, writes would queue behind these flushes."""
+    if not log.is_flushed:
+        with suppress(OSError, StorageError):  # The replica's own flush handles the error.
+            log.flush()
 
 
 def _loss_mark_of(log: Log) -> Mark | None:

@@ -41,14 +41,17 @@ class OffsetFile:
             self._write()
 
     def lower(self, name: TopicPartition, limit: Offset) -> None:
-        """Make sure that no later start reads a larger offset than `limit` for this partition.
+        """Lower this partition's entry in `offsets` to `limit`, if it is larger. Never blocks."""
+        if self.offsets.get(name, LOG_START) > limit:
+            self.offsets[name] = limit
+
+    def write_if_above(self, name: TopicPartition, limit: Offset) -> None:
+        """After `lower`, make sure that no later start reads the larger offset.
 
         Raises:
-            OSError: The file may still have a larger one.
+            OSError: The file may still have it.
         """
         with self._write_lock:
-            if self.offsets.get(name, LOG_START) > limit:
-                self.offsets[name] = limit
             if self._written_offsets is None:
                 may_be_larger = self._files.stat(self._path) is not None
             else:

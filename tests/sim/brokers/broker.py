@@ -187,6 +187,7 @@ class SimBroker:
         self._stop = asyncio.Event()
         # Not a bound method, which a copy of the disk would copy, with the whole world.
         self.files.before_operation = lambda: self._before_operation()
+        self.files.check_sync = threads.check_may_sync
         self._spawn(self._live())
 
     def start_in_vain(self, loses_power: Callable[[], bool]) -> None:

@@ -1,6 +1,7 @@
 """Planted bugs of replication: ISRs, elections, high watermarks and truncations."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -18,6 +19,7 @@ from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.metadata.image import PartitionImage
 from klamm.metadata.records import PartitionChange
+from klamm.storage.log import LogBusyError
 from tests.sim.planting import Mutant, Patch
 
 _advanced = leader._maybe_advance_high_watermark
@@ -64,7 +66,8 @@ def _alone(state: LeaderState, now_ms: int, active: leader.ActiveBrokers) -> Ste
 def _cut_to_high_watermark(self: Partition, image: PartitionImage) -> bool:
     new = _become_follower(self, image)
     if new:
-        self.storage.truncate_to(self.high_watermark)
+        with suppress(LogBusyError):
+            self.storage.begin_truncation_to(self.high_watermark)
     return new
 
 

@@ -4,13 +4,15 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
 
-from broker.replica import fetcher, loss_verdict, manager
+from broker.replica import loss_verdict, manager
 from broker.replica.disk_watch import DiskWatch
+from broker.replica.fetch_plan import FetchPlan
 from broker.replica.flushing import Flusher
 from broker.replica.loss_verdict import Evidence, Leadership, LossVerdict, ReplicaStatus
 from broker.replica.partition import Partition
 from broker.replica.prefetch_pool import Lane, PrefetchPool
 from controller.plan import partition_leaders
+from klamm.common.ids import Offset
 from klamm.storage import page_cache
 from klamm.storage.log import Log
 from tests.sim.planting import Mutant, Patch
@@ -20,6 +22,7 @@ SICK = "sick disks"
 _load = PrefetchPool.load
 _is_due = loss_verdict._should_report
 _change_to = partition_leaders.change_to
+_begin_truncation_to = Log.begin_truncation_to
 
 
 def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]:
@@ -42,6 +45,12 @@ def _only_of_leaders(verdict: LossVerdict, evidence: Evidence, standing: Replica
 
 def _in_the_same_epoch(partition: Any, update: partition_leaders.Update, *more: Any) -> Any:
     return _change_to(partition, update._replace(bumps_epoch=False), *more)
+
+
+def _finishing_at_once(self: Log, offset: Offset) -> Offset:
+    end_offset = _begin_truncation_to(self, offset)
+    self._finish_truncations()
+    return end_offset
 
 
 MUTANTS = (
@@ -108,9 +117,15 @@ MUTANTS = (
         SICK,
     ),
     Mutant(
+        "a truncation is finished on the event loop",
+        "a follower calls fsync for each log that it truncates, and serves nothing meanwhile",
+        _patch(Log, "begin_truncation_to", _finishing_at_once),
+        "truncation",
+    ),
+    Mutant(
         "a hanging log stalls the others",
         "a follower fetches nothing from a leader until all its flushes have ended",
-        _patch(fetcher, "FLUSH_WAIT_MS", 60_000),
+        _patch(FetchPlan, "flush_wait_ms", 60_000),
         SICK,
     ),
     Mutant(

@@ -35,8 +35,8 @@ FAILOVER_S = 3.0
 """The longest write while a disk is slow or hangs, and after a failure."""
 SLOW_S = 4.0
 """The time for each read of a slow disk."""
-SLOW_SYNC_S = 2.0
-"""The time for each fsync of a slow disk."""
+SLOW_SYNC_S = 2.0, 5.0
+"""The times for each fsync of a slow disk. Two of the longer ones take more than a hang."""
 FENCED_S = HANG_MS / 1_000 + 2
 
 
@@ -105,7 +105,7 @@ class SickDisks(Outages):
         threads.pause(self._old_read_s if path.parent.name.startswith(OLD) else 0.005)
 
     def _wait_for_sync(self, broker: SimBroker, path: Path) -> None:
-        """Only threads wait. The few fsyncs on the event loop take no time."""
+        """Only threads wait. The fsyncs of `threads.MAY_SYNC` take no time."""
         began_s = self.world.loop.time()
         threads.wait_while(
             lambda: any(
@@ -193,10 +193,10 @@ class SickDisks(Outages):
     async def _slow_syncs(self) -> None:
         """Each fsync of a log is slow, and together they take longer than a hang."""
         broker = self._any_broker()
-        self._sync_s[broker, TOPIC] = SLOW_SYNC_S
+        self._sync_s[broker, TOPIC] = sync_s = self.world.rng.choice(SLOW_SYNC_S)
         replicas = [one for one in broker.replicas or () if one.name.topic == TOPIC]
         before = [replica.high_watermark for replica in replicas]
-        for _ in range(round(2 * FENCED_S)):
+        for _ in range(round(FENCED_S * sync_s)):
             await asyncio.sleep(0.5)
             assert not self._is_fenced(broker), "a disk whose fsyncs return has fenced its broker"
         for replica, offset in zip(replicas, before, strict=True):  # The clients give up sooner.

@@ -18,7 +18,7 @@ from klamm.protocol.messages.fetch import (
     FetchResponse,
     PartitionData,
 )
-from klamm.storage.files import SystemFile
+from klamm.storage.files import SystemFile, SystemFiles
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.one_broker import RawClient
 from tests.unit.broker.listener.live import connect, listening
@@ -77,7 +77,7 @@ async def test_stopping_during_a_response_logs_no_warning(
 
 @pytest.fixture
 def file(tmp_path: Path) -> Iterator[SystemFile]:
-    made = SystemFile(tmp_path / "log")
+    made = SystemFiles().open(tmp_path / "log")
     made.append(CONTENT)
     yield made
     made.close()

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.listener.outbox import JOINED_BYTES_MAX, PIECE_BYTES_MAX, Outbox
-from klamm.storage.files import SystemFile
+from klamm.storage.files import SystemFiles
 
 
 class Transport:
@@ -40,7 +40,7 @@ def test_data_is_sent_in_order(buffers: list[tuple[int, bool]], room: int) -> No
     data = [bytes([index]) * size for index, (size, _) in enumerate(buffers)]
     outbox = Outbox()
     with TemporaryDirectory() as directory:
-        file = SystemFile(Path(directory, "log"))
+        file = SystemFiles().open(Path(directory, "log"))
         for chunk, (size, in_file) in zip(data, buffers, strict=True):
             file.append(chunk)
             outbox.put([file.slice(file.size - size, size) if in_file else chunk])
@@ -82,7 +82,7 @@ def test_a_client_that_is_gone_is_no_fault_of_the_file(
         raise OSError(errno.ENOTCONN, os.strerror(errno.ENOTCONN))
 
     monkeypatch.setattr(os, "sendfile", sendfile)
-    file = SystemFile(tmp_path / "log")
+    file = SystemFiles().open(tmp_path / "log")
     file.append(b"records")
     records = file.slice(0, 7, lambda: pytest.fail("the file is readable"))
     with pytest.raises(ConnectionError):

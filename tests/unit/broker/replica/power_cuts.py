@@ -111,6 +111,8 @@ class Broker:
             )
         self.promises.deleted_before = min(self.promises.deleted_before, Offset(offset))
         self.partition.on_fetch_response(answer, b"")
+        if self.partition.log.is_truncating:
+            self.replicas.flush()
 
 
 def batch_of(key: bytes, value: int) -> memoryview:

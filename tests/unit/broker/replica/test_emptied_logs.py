@@ -97,6 +97,8 @@ class Broker:
                 leader.partition, self.partition, self.id, EPOCHS[self.id], max_bytes=1_000
             )
             self.partition.on_fetch_response(response, records)
+            if self.partition.log.is_truncating:
+                self.partition.queue_flush(lambda: None)
             if not (response.error or response.diverging or records):
                 return
         raise AssertionError(f"broker {self.id} does not catch up: {response}")
@@ -238,7 +240,8 @@ async def test_producers_of_another_history_are_forgotten(
     if leaders_log == "emptied":
         await two.delete_all()
     elif leaders_log == "reset":
-        two.partition.storage.truncate_fully_and_start_at(end_offset)
+        two.partition.storage.begin_full_truncation(end_offset)
+        two.partition.log.flush()
     await one.restart(end, elected)
     one.catch_up_with(two)
     assert one.partition.log_start_offset == two.partition.log_start_offset

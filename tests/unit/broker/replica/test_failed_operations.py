@@ -135,6 +135,12 @@ class Broker:
         return names - {reader.segment.path.name for reader in log.readers()}
 
 
+def flush(broker: Broker) -> None:
+    """Flush once, as the fetcher does before its next request."""
+    if broker.partition.needs_flush:
+        broker.partition.queue_flush(lambda: None)
+
+
 async def truncate(broker: Broker) -> None:
     broker.image = FOLLOWS
     broker.replicas.publish(FOLLOWS)
@@ -144,6 +150,7 @@ async def truncate(broker: Broker) -> None:
         broker.partition.on_fetch_response(
             PartitionResponse(position=position, diverging=diverging), b""
         )
+    flush(broker)
 
 
 async def start_anew(broker: Broker) -> None:
@@ -154,6 +161,7 @@ async def start_anew(broker: Broker) -> None:
         code = ErrorCode.OFFSET_OUT_OF_RANGE
         answer = PartitionResponse(position=position, error=code, log_start_offset=Offset(100))
         broker.partition.on_fetch_response(answer, b"")
+    flush(broker)
 
 
 async def compact(broker: Broker) -> None:
@@ -349,7 +357,8 @@ async def test_expired_segments_do_not_take_the_files_of_a_new_log_with_them() -
     partition = broker.partition
     partition.delete_before(Offset(8))
     expired = partition.expire()
-    partition.storage.truncate_fully_and_start_at(Offset(0))
+    partition.storage.begin_full_truncation(Offset(0))
+    flush(broker)
     records = batch(b"new")
     partition.storage.append(records, assign_offsets(records, Offset(0), Epoch(1)))
     expiry._remove_segments(partition, expired)
@@ -528,17 +537,30 @@ async def test_a_start_writes_again_only_what_follows_the_recovery_point() -> No
     broker.partition.append_as_leader(unflushed := batch(b"value"), False)
     broker.files.write_back()
     broker.files.kill()
+    broker.files.fail("sync_directory", errno.EMFILE, path=TOPIC, once=False)  # Delays the flush.
     await Replicas(DATA, "boot-0", broker.files).manager.load()
     segments = [inode for path, inode in broker.files._names.items() if path.suffix == ".log"]
     assert [change for inode in segments for change in inode.changes] == [(ANY, bytes(unflushed))]
 
 
-async def test_the_records_of_a_killed_process_are_flushed_before_they_count() -> None:
+async def test_a_start_flushes_the_records_of_a_killed_process() -> None:
+    broker = Broker()
+    await broker.fill(is_flushed=False)
+    broker.files.kill()
+    await Replicas(DATA, "boot-0", broker.files).manager.load()
+    broker.image = partition_image(replicas=(ME,), leader_epoch=2)
+    await broker.lose_power()
+    assert broker.partition.log.end_offset == 2 * len(TRANSACTIONS)
+
+
+async def test_records_that_a_start_could_not_flush_are_flushed_before_they_count() -> None:
     broker = Broker()
     await broker.fill(is_flushed=False)
     broker.files.kill()
     replicas = Replicas(DATA, "boot-0", broker.files)
+    broker.files.fail("sync_directory", errno.EMFILE, path=TOPIC, once=False)
     await replicas.manager.load()
+    broker.files.heal()
     replicas.flush_in_threads()
     replicas.publish(partition_image(replicas=(ME,), leader_epoch=2))
     assert replicas.partition().high_watermark == 0

@@ -33,6 +33,7 @@ class RecordedFiles(SystemFiles):
     """Records which files are opened."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.opened: list[str] = []
 
     def open(self, path: Path) -> SystemFile:

@@ -83,6 +83,23 @@ async def test_a_hanging_flush_stalls_no_other_log_but_fences_the_broker(
     assert not replicas.manager.is_disk_hanging()
 
 
+async def test_a_long_flush_is_no_hang_if_each_of_its_fsyncs_returns(tmp_path: Path) -> None:
+    files = SimFiles()
+    replicas = replicas_on(tmp_path, files)
+    replicas.publish(partition_image(replicas=(ME,)))
+    replicas.flush_in_threads()
+    verdicts: list[bool] = []
+
+    def take_almost_too_long(_: Path) -> None:
+        replicas.clock.now_ms += HANG_MS - 1
+        verdicts.append(replicas.manager.is_disk_hanging())
+
+    files.before_sync = take_almost_too_long
+    append(replicas, b"also needs a line in the epoch checkpoint")
+    await wait_until(lambda: replicas.partition().high_watermark == 1)
+    assert verdicts == [False, False]
+
+
 async def test_more_logs_than_threads_are_each_flushed_once() -> None:
     flusher = Flusher(FakeClock())
     replicas: list[Any] = [Mock() for _ in range(10 * flushing.PARALLEL_FLUSHES)]

@@ -121,7 +121,7 @@ async def test_a_disk_that_fails_while_a_log_is_emptied_stops_no_broker() -> Non
     partition = replicas.partition()
     files.fail("sync_directory", errno.EIO)
     respond(partition, error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=7)
+    replicas.flush()
     assert partition.offline_reason is not None
-    assert partition.log.end_offset < partition.high_watermark
     partition.on_time_passed(0)
     partition.retire()

@@ -32,6 +32,7 @@ class StallingFiles(SystemFiles):
     """One call that a thread makes stalls before it takes effect, until the test lets it go on."""
 
     def __init__(self, calls_before: int) -> None:
+        super().__init__()
         self.stalled = threading.Event()
         self.may_go_on = threading.Event()
         self.calls_left = calls_before

@@ -46,11 +46,12 @@ class CountedFiles(SystemFiles):
     """Counts syncs, and runs a callback during each of them."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.counts = Counter[str]()
         self.meanwhile: Callable[[], None] = lambda: None
 
     def open(self, path: Path) -> SystemFile:
-        file = CountedFile(path)
+        file = CountedFile(path, self.sync_timer)
         file.synced = self._synced
         return file
 

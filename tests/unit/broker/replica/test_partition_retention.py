@@ -204,8 +204,10 @@ def test_a_follower_has_the_log_start_offset_of_its_leader(replicas: Replicas) -
     refused = answer(2, error=ErrorCode.OFFSET_OUT_OF_RANGE)
     held.on_fetch_response(refused, b"")
     assert (held.log_start_offset, held.log.end_offset) == (2, 2)
+    replicas.flush()
     three = batch(b"1", b"2", b"3")
     held.on_fetch_response(answer(2, has_records=True, high_watermark=Offset(3)), three)
+    replicas.flush()
     assert (held.log_start_offset, held.log.end_offset, held.high_watermark) == (2, 3, 3)
     held.on_fetch_response(answer(3, high_watermark=Offset(3)), b"")
     assert held.log_start_offset == 3
@@ -222,7 +224,7 @@ async def test_a_follower_copies_new_records_at_offsets_that_it_had_deleted(
         held.delete_before(Offset(deleted_before))
         expire(held)
         if not knows_epoch:  # As after a reset to a leader's start.
-            held.storage.truncate_fully_and_start_at(Offset(deleted_before))
+            held.storage.begin_full_truncation(Offset(deleted_before))
         elected = partition_image(leader=TWO, leader_epoch=2, partition_epoch=2, isr=(TWO,))
         elected = elected._replace(unclean_epoch=Epoch(2))
         two.publish(elected)

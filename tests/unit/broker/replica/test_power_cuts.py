@@ -235,10 +235,13 @@ async def test_a_log_that_ends_below_its_recovery_point_is_damaged() -> None:
 async def test_a_truncation_waits_until_the_recovery_point_can_be_lowered() -> None:
     broker = await flushed_broker(14)
     broker.files.fail("append", errno.ENOSPC, path=RECOVERY_POINTS)
+    broker.follow_after_unclean_election(ErrorCode.NONE, 5)
     for end_offset in (14, 5):
-        broker.follow_after_unclean_election(ErrorCode.NONE, 5)
-        assert (broker.partition.is_usable, broker.partition.log.end_offset) == (True, end_offset)
+        assert broker.partition.is_usable
+        assert broker.partition.needs_flush == (end_offset == 14)
         assert read_offsets(broker.files, DATA / RECOVERY_POINTS) == {NAME: end_offset}
+        assert (await restarted(deepcopy(broker.files))).log.end_offset == end_offset
+        broker.replicas.flush()
 
 
 async def test_a_follower_behind_the_leaders_start_makes_room_on_a_full_disk() -> None:

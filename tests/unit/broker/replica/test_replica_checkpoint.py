@@ -19,6 +19,7 @@ class SlowFiles(SystemFiles):
     none."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.begun = threading.Event()
         self.second = threading.Event()
         self._first = True

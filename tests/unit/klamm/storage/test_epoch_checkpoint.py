@@ -75,14 +75,22 @@ def test_a_new_epoch_needs_no_fsync() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_power_failure_costs_no_flushed_batch_and_changes_no_epoch(seed: int) -> None:
-    """Also if the recovery point is from before a truncation."""
+@pytest.mark.parametrize("is_lowered", [True, False])
+def test_a_power_failure_costs_no_flushed_batch_and_changes_no_epoch(
+    seed: int, is_lowered: bool
+) -> None:
+    """Also if the recovery point is beyond the log's end, as after a start with a full disk."""
     rng = Random(seed)
     files = SimFiles()
     log = Log.open(files, DIRECTORY)
     append(log, 0, 0, 1, 1)
     recovery_point = log.checkpoint()
-    log.truncate_to(Offset(rng.randint(1, 4)))
+    end_offset = log.truncate_to(Offset(rng.randint(1, 4)))
+    if is_lowered:
+        recovery_point = end_offset
+    else:
+        log.abandon()
+        log = Log.open(files, DIRECTORY, recovery_point=recovery_point)
     append(log, 2)
     flushed = log.flush()
     append(log, 3, 3, 4)

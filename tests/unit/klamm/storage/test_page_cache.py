@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.storage.files import SystemFile
+from klamm.storage.files import SystemFile, SystemFiles
 from klamm.storage.page_cache import NotCachedError, cached_only, waiting_for_disk
 
 if sys.platform != "linux":
@@ -20,7 +20,7 @@ DATA = bytes(range(256)) * 16_384
 @pytest.fixture
 def evicted(tmp_path: Path) -> Iterator[SystemFile]:
     """A file that is not in the page cache."""
-    with closing(SystemFile(tmp_path / "file")) as file:
+    with closing(SystemFiles().open(tmp_path / "file")) as file:
         file.append(DATA)
         file.sync()
         try:

@@ -69,7 +69,7 @@ def write_back(file: SystemFile, start: int, size: int) -> None:
 
 def commit_the_journal(place: Path) -> None:
     """As the saving of a vote does."""
-    file = SystemFile(place / "other")
+    file = SystemFiles().open(place / "other")
     file.append(b"x")
     os.fsync(file.fileno())
     file.close()

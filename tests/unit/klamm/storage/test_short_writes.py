@@ -13,7 +13,7 @@ from klamm.common.ids import Offset
 from klamm.storage import files as files_module
 from klamm.storage.checkpoint import read_whole, write_atomically
 from klamm.storage.checksummed_text import decode_json, encode_json
-from klamm.storage.files import Buffer, SystemFile, SystemFiles
+from klamm.storage.files import Buffer, SystemFiles
 from klamm.storage.log import Log
 from tests.unit.klamm.storage.logs import SMALL, batch
 
@@ -103,7 +103,7 @@ def test_signals_do_not_interrupt_reads_and_writes(tmp_path: Path) -> None:
     before = signal.signal(signal.SIGALRM, lambda number, _: seen.append(number))
     timer = signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
     try:
-        file = SystemFile(tmp_path / "file")
+        file = SystemFiles().open(tmp_path / "file")
         blocks = [bytes([at]) * 1_000_003 for at in range(8)]
         for block in blocks:
             file.append(block)
