@@ -18,7 +18,6 @@ from functools import partial
 from itertools import islice
 from typing import Protocol
 
-from klamm.common.clock import Clock
 from klamm.common.errors import StorageError
 from klamm.common.ids import Offset
 from klamm.storage.log import Log
@@ -49,19 +48,11 @@ class FlushedReplica(Protocol):
 class Flusher:
     """Flushes the logs of one broker."""
 
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
+    def __init__(self) -> None:
         self._queued: dict[FlushedReplica, None] = {}
-        self._running: dict[FlushedReplica, int] = {}
-        """When each running flush started, the oldest first."""
+        self._running: set[FlushedReplica] = set()
         self._holds = Counter[FlushedReplica]()
         self._is_scheduled = False
-
-    @property
-    def stalled_ms(self) -> int:
-        """How long the oldest running flush has taken so far; 0 if there is none."""
-        now_ms = self._clock.monotonic_ms()
-        return now_ms - next(iter(self._running.values()), now_ms)
 
     def add(self, replica: FlushedReplica) -> None:
         """Flush a log soon, unless it is being flushed: `on_flush_ended` then has to ask again."""
@@ -91,16 +82,15 @@ class Flusher:
     def _start(self) -> None:
         self._is_scheduled = False
         loop = asyncio.get_running_loop()
-        now_ms = self._clock.monotonic_ms()
         due = (replica for replica in self._queued if replica not in self._holds)
         for replica in list(islice(due, PARALLEL_FLUSHES - len(self._running))):
             del self._queued[replica]
-            self._running[replica] = now_ms
+            self._running.add(replica)
             flush = loop.run_in_executor(_THREADS, replica.log.flush)
             flush.add_done_callback(partial(self._on_ended, replica))
 
     def _on_ended(self, replica: FlushedReplica, flush: "asyncio.Future[Offset]") -> None:
-        del self._running[replica]
+        self._running.remove(replica)
         if self._queued:
             self._start_soon()
         try:

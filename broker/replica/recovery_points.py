@@ -14,8 +14,7 @@ from klamm.telemetry.logs import RepeatedFailures, logger
 _log = logger(__name__)
 
 PARALLEL_CHECKPOINTS = 4
-"""How many partitions are flushed in parallel, which disks handle better than sequential flushes.
-asyncio has at least five threads, so one is left for other work."""
+"""How many partitions are saved at a time. Disks handle that better than one after the other."""
 
 
 async def checkpoint_all(

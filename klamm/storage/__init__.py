@@ -39,7 +39,7 @@
     checksummed_text  adds checksums to text files
     lost_sectors      distinguishes sectors that a power failure left unwritten from other damage
     files             the file system interface, which the simulator also implements
-    sync_timer        tells a slow fsync from one that hangs
+    disk_timer        tells a slow disk from one that hangs
     page_cache        reads that fail instead of waiting for the disk
     ranges            a set of byte ranges in a file
 

@@ -24,7 +24,7 @@ from typing import Protocol
 
 from klamm.storage import page_cache
 from klamm.storage.disk_errors import NO_SPACE
-from klamm.storage.sync_timer import SyncTimer
+from klamm.storage.disk_timer import DiskTimer
 
 Buffer = bytes | bytearray | memoryview
 
@@ -135,7 +135,7 @@ class File(Protocol):
 class Files(Protocol):
     """The operations of a file system that logs need."""
 
-    sync_timer: SyncTimer
+    disk_timer: DiskTimer
 
     def open(self, path: Path) -> File:
         """Open a file for reading and appending. It is created if it does not exist."""
@@ -309,12 +309,12 @@ _OPEN_LOCK = threading.Lock()
 class SystemFile:
     """A file of the operating system."""
 
-    __slots__ = ("_descriptor", "_path", "_size", "_sync_timer")
+    __slots__ = ("_descriptor", "_disk_timer", "_path", "_size")
 
     def __init__(
         self,
         path: Path,
-        sync_timer: SyncTimer,
+        disk_timer: DiskTimer,
         size: int | None = None,
         *,
         flags: int = os.O_RDWR | os.O_CREAT,
@@ -325,7 +325,7 @@ class SystemFile:
         """None once the file was opened, or closed."""
         self._descriptor: Descriptor | None = None
         self._size = size or 0
-        self._sync_timer = sync_timer
+        self._disk_timer = disk_timer
         if size is None:
             self._open_once(flags)
             self._size = os.fstat(self._fd).st_size
@@ -405,12 +405,13 @@ class SystemFile:
     def truncate(self, size: int) -> None:
         if self._path is not None and size == self._size:
             return  # It was not opened, so nothing has changed.
-        os.ftruncate(self._fd, size)
+        with self._disk_timer.timing():
+            os.ftruncate(self._fd, size)
         self._size = size
 
     def sync(self) -> None:
         descriptor = self._open_descriptor  # Another thread may close the file meanwhile.
-        with self._sync_timer.timing():
+        with self._disk_timer.timing():
             _sync(descriptor.number)
 
     def fileno(self) -> int:
@@ -424,25 +425,25 @@ class SystemFiles:
     """The operating system's files."""
 
     def __init__(self) -> None:
-        self.sync_timer = SyncTimer()
+        self.disk_timer = DiskTimer()
 
     def open(self, path: Path) -> SystemFile:
-        return SystemFile(path, self.sync_timer)
+        return SystemFile(path, self.disk_timer)
 
     def open_existing(self, path: Path) -> SystemFile | None:
         try:
-            return SystemFile(path, self.sync_timer, flags=os.O_RDWR)
+            return SystemFile(path, self.disk_timer, flags=os.O_RDWR)
         except FileNotFoundError:
             return None
 
     def open_to_read(self, path: Path) -> SystemFile | None:
         try:
-            return SystemFile(path, self.sync_timer, flags=os.O_RDONLY)
+            return SystemFile(path, self.disk_timer, flags=os.O_RDONLY)
         except FileNotFoundError:
             return None
 
     def open_later(self, path: Path, size: int) -> SystemFile:
-        return SystemFile(path, self.sync_timer, size)
+        return SystemFile(path, self.disk_timer, size)
 
     def exists(self, path: Path) -> bool:
         return os.path.exists(path)
@@ -475,7 +476,7 @@ class SystemFiles:
     def sync_directory(self, path: Path) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            with self.sync_timer.timing():
+            with self.disk_timer.timing():
                 _sync(fd)
         finally:
             os.close(fd)

@@ -27,7 +27,7 @@ class DirectoryFiles:
     """Implements `Files` for one partition's directory. Thread-safe."""
 
     def __init__(self, files: Files, directory: Path) -> None:
-        self.sync_timer = files.sync_timer
+        self.disk_timer = files.disk_timer
         self._files = files
         self._directory = directory
         self._lock = threading.Lock()
@@ -56,7 +56,8 @@ class DirectoryFiles:
                 raise FileNotFoundError(errno.ENOENT, reason, str(self._directory))
             self._calls_in_progress += 1
         try:
-            return call(*args, **kwargs)
+            with self.disk_timer.timing():
+                return call(*args, **kwargs)
         finally:
             with self._lock:
                 self._calls_in_progress -= 1

@@ -7,13 +7,13 @@ from typing import Any
 from broker.replica import loss_verdict, manager
 from broker.replica.disk_watch import DiskWatch
 from broker.replica.fetch_plan import FetchPlan
-from broker.replica.flushing import Flusher
 from broker.replica.loss_verdict import Evidence, Leadership, LossVerdict, ReplicaStatus
 from broker.replica.partition import Partition
 from broker.replica.prefetch_pool import Lane, PrefetchPool
 from controller.plan import partition_leaders
 from klamm.common.ids import Offset
 from klamm.storage import page_cache
+from klamm.storage.disk_timer import DiskTimer
 from klamm.storage.log import Log
 from tests.sim.planting import Mutant, Patch
 
@@ -107,7 +107,7 @@ MUTANTS = (
     Mutant(
         "a hanging flush goes unnoticed",
         "a broker whose fsyncs never end keeps its partitions",
-        _patch(Flusher, "stalled_ms", 0),
+        _patch(DiskTimer, "stalled_ms", 0),
         SICK,
     ),
     Mutant(

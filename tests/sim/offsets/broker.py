@@ -99,7 +99,7 @@ class Broker:
             losses=Losses(),
             session=FakeSession(broker(ME).broker_epoch),
         )
-        self.replicas._context.flusher = InstantFlusher(clock)
+        self.replicas._context.flusher = InstantFlusher()
         self.groups = GroupCoordinator(self.config, self.replicas, AdvancedClock(clock))
         self.has_follower = True
         """Otherwise, too few replicas are in sync, and all writes are refused."""

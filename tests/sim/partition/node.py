@@ -119,7 +119,7 @@ class Node:
             session=FakeSession(Offset(self.broker_epoch)),
             boot_id=f"boot {self._boots}",
         )
-        self.manager._context.flusher = InstantFlusher(self._clock)
+        self.manager._context.flusher = InstantFlusher()
         self._loop.run(self.manager.load())
 
     def stop(self) -> None:

@@ -235,7 +235,7 @@ class OneBroker:
             losses=Losses(),
             session=self.session,
         )
-        self.replicas._context.flusher = worlds.InstantFlusher(SystemClock())
+        self.replicas._context.flusher = worlds.InstantFlusher()
         self.clock = AdvancedClock(SystemClock())
         self.groups = GroupCoordinator(self.config, self.replicas, self.clock)
         find_offset = partial(offset_for_consumer, LongWork())

@@ -86,7 +86,7 @@ KEYS = sorted((ApiKey(key) for key in APIS if versions_with_arrays(ApiKey(key)))
 
 async def check_costs(directory: Path, key: ApiKey, versions: list[int]) -> None:
     async with OneBroker(directory).serving() as broker, AsyncExitStack() as stack:
-        broker.replicas._context.flusher = flushing.Flusher(broker.clock)
+        broker.replicas._context.flusher = flushing.Flusher()
         # The start of another thread would count as memory that the request has kept.
         threads = stack.enter_context(ThreadPoolExecutor(1))
         stack.enter_context(mock.patch.object(flushing, "_THREADS", threads))

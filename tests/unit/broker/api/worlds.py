@@ -179,7 +179,7 @@ class Replicas:
             session=self.session,
             boot_id=boot_id,
         )
-        self.manager._context.flusher = InstantFlusher(self.clock)
+        self.manager._context.flusher = InstantFlusher()
         stored = Map({"min.insync.replicas": keys.get("min_insync_replicas", "1")})
         self.image = MetadataImage(
             brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}),
@@ -188,15 +188,15 @@ class Replicas:
 
     def hold_flushes(self) -> None:
         """From now on, records stay in memory until the test calls `flush`."""
-        self.manager._context.flusher = Mock(holding=nullcontext, stalled_ms=0)
+        self.manager._context.flusher = Mock(holding=nullcontext)
 
     def flush(self) -> None:
         for partition in self.manager:
-            InstantFlusher(self.clock).add(partition)
+            InstantFlusher().add(partition)
 
     def flush_in_threads(self) -> None:
         """From now on, flush as a real broker does."""
-        self.manager._context.flusher = Flusher(self.clock)
+        self.manager._context.flusher = Flusher()
 
     def partition(self, index: int = 0, topic: str = TOPIC) -> Partition:
         """A partition of which the broker must have a replica."""

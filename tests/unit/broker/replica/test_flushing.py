@@ -11,10 +11,10 @@ from unittest.mock import Mock
 import pytest
 
 from broker.replica import expiry, flushing
+from broker.replica.disk.log_directory import producers_saver
 from broker.replica.flushing import Flusher
 from broker.replica.manager import HANG_MS
 from klamm.common.ids import Offset
-from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S, wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
@@ -83,6 +83,32 @@ async def test_a_hanging_flush_stalls_no_other_log_but_fences_the_broker(
     assert not replicas.manager.is_disk_hanging()
 
 
+@pytest.mark.parametrize("call", ["fsync", "rename"])
+async def test_a_hanging_checkpoint_fences_the_broker_while_other_logs_are_flushed(
+    tmp_path: Path, gate: Gate, call: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Retention and later checkpoints wait for it, even if no write does."""
+    files = SimFiles()
+    replicas = replicas_on(tmp_path, files)
+    replicas.publish(*(partition_image(index, replicas=(ME,)) for index in range(2)))
+    append(replicas, b"idle")
+    if call == "fsync":
+        files.before_sync = lambda path: gate() if path.match("orders-0/*.tmp") else None
+    else:
+        monkeypatch.setattr(files, "rename", gate)
+    partition = replicas.partition()
+    saving = asyncio.create_task(
+        asyncio.to_thread(producers_saver(partition.log, partition.producers))
+    )
+    await wait_until(lambda: gate.passes)
+    replicas.clock.now_ms += HANG_MS
+    replicas.partition(1).append_as_leader(batch(b"passes"), requires_min_isr=False)
+    assert replicas.manager.is_disk_hanging()
+    gate.open()
+    await saving
+    assert not replicas.manager.is_disk_hanging()
+
+
 async def test_a_long_flush_is_no_hang_if_each_of_its_fsyncs_returns(tmp_path: Path) -> None:
     files = SimFiles()
     replicas = replicas_on(tmp_path, files)
@@ -101,7 +127,7 @@ async def test_a_long_flush_is_no_hang_if_each_of_its_fsyncs_returns(tmp_path: P
 
 
 async def test_more_logs_than_threads_are_each_flushed_once() -> None:
-    flusher = Flusher(FakeClock())
+    flusher = Flusher()
     replicas: list[Any] = [Mock() for _ in range(10 * flushing.PARALLEL_FLUSHES)]
     error = OSError("too many open files")
     replicas[1].log.flush.side_effect = error

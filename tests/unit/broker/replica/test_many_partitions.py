@@ -51,7 +51,7 @@ class CountedFiles(SystemFiles):
         self.meanwhile: Callable[[], None] = lambda: None
 
     def open(self, path: Path) -> SystemFile:
-        file = CountedFile(path, self.sync_timer)
+        file = CountedFile(path, self.disk_timer)
         file.synced = self._synced
         return file
 
