@@ -1,5 +1,5 @@
-"""Holds back a group coordinator's final errors and stable offsets until it has confirmed that it
-is still the coordinator. See `broker.coordination.confirmation` for the rule."""
+"""Holds back a group coordinator's final errors and committed offsets until it has confirmed that
+it is still the coordinator. See `broker.coordination.confirmation` for the rule."""
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable
@@ -73,26 +73,26 @@ async def confirm(services: BrokerServices, context: RequestContext, group_id: s
 
 
 async def confirm_read(services: BrokerServices, context: RequestContext, group_id: str) -> None:
-    """Confirm that this broker coordinates the group, with a lease or by committing a record.
-
-    A lease is requested only as a last resort, because it costs the controllers work and delays
-    leader changes.
+    """Confirm that this broker coordinates the group, without a record (see `leader_proofs`).
 
     Raises:
-        ApiError: As `confirm`, if there is neither proof.
+        ApiError: As `confirm`.
     """
-    replicas = services.replicas
-    partition = services.groups.partitions.for_key(group_id)
+    proofs = services.replicas.leader_proofs
+    coordinated = services.groups.partitions.for_key(group_id)
+    partition = coordinated.partition
+    since = context.connection.requested_at
 
-    async def commit_or_acquire_lease() -> None:
-        try:
-            await partition.confirm()
-        except ApiError:
-            if not (partition.is_leader and await replicas.acquire_lease()):
-                raise
+    async def wait_for_proof() -> None:
+        await proofs.wait([partition], since)
+        if not proofs.is_proven(partition, since):
+            why = f"this broker could not confirm that it still leads {partition.name}"
+            is_replaced = partition.may_be_replaced
+            code = ErrorCode.NOT_COORDINATOR if is_replaced else ErrorCode.COORDINATOR_NOT_AVAILABLE
+            raise ApiError(code, why)
 
-    if partition.partition.has_followers and not replicas.session.has_lease:
-        await _once_per_request(context, partition, commit_or_acquire_lease)
+    if not proofs.is_proven(partition, since):
+        await _once_per_request(context, coordinated, wait_for_proof)
 
 
 async def _once_per_request(

@@ -5,7 +5,7 @@ The broker acknowledges a change once it has reached all in-sync replicas of the
 """
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -25,6 +25,7 @@ from broker.api.declaration import (
 )
 from broker.api.group_confirmation import confirm_read, with_confirmation
 from broker.coordination.confirmation import MEMBERSHIP_ERRORS
+from broker.coordination.late_requests import LateRequestError
 from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition, offsets_bytes
@@ -131,6 +132,9 @@ def _commit(
         return _with_error(response, error.code)
     if not offsets:
         return response
+    # A client that is no member has no identity, but only one client commits each partition.
+    senders = [request.member_id] if request.member_id else offsets
+    check_not_late(services, context, partition, request.group_id, offsets, senders)
     future: asyncio.Future[OffsetCommitResponse] = asyncio.get_running_loop().create_future()
     partition.commit(
         request.group_id, offsets, lambda code: resolve(future, _with_error(response, code))
@@ -191,6 +195,29 @@ def check_commit(
     return partition
 
 
+def check_not_late(
+    services: BrokerServices,
+    context: RequestContext,
+    partition: GroupPartition,
+    group_id: str,
+    offsets: Mapping[PartitionKey, CommittedOffset],
+    senders: Iterable[Hashable],
+) -> None:
+    """Check that a commit cannot undo a later one. Call this just before writing it.
+
+    Raises:
+        LateRequestError.
+    """
+    connection = context.connection.accepted_at
+    # Its sender may have continued at another coordinator, whose commits this one has loaded.
+    if connection < partition.took_over_at:
+        stored = partition.valid_offsets(group_id, services.image, offsets)
+        if any(offsets[key].offset < committed.offset for key, committed in stored.items()):
+            raise LateRequestError("it lowers an offset, on a connection from before a failover")
+    senders_in_group = ((group_id, sender) for sender in senders)
+    services.groups.committers.check_and_note(senders_in_group, connection)
+
+
 def _with_ids(
     services: BrokerServices, partitions: Iterable[PartitionKey]
 ) -> Iterator[tuple[UUID, int]]:
@@ -239,23 +266,15 @@ def to_committed_offset(
     )
 
 
-def fetch_offsets(
+async def fetch_offsets(
     services: BrokerServices, context: RequestContext, request: OffsetFetchRequest
-) -> OffsetFetchResponse | Awaitable[OffsetFetchResponse]:
-    """Return committed offsets. An application resumes at stable offsets, so the coordinator
-    returns those only after it has confirmed that it has not been replaced.
+) -> OffsetFetchResponse:
+    """Return committed offsets. An application resumes there, so the coordinator first confirms
+    that it has not been replaced.
 
     Raises:
         ApiError: The request's only group failed, in versions before 8.
     """
-    if request.require_stable:
-        return _confirm_and_fetch(services, context, request)
-    return _fetch(services, context, request)
-
-
-async def _confirm_and_fetch(
-    services: BrokerServices, context: RequestContext, request: OffsetFetchRequest
-) -> OffsetFetchResponse:
     if context.api_version < BATCHED_GROUPS_VERSION:
         await confirm_read(services, context, request.group_id)
         return _fetch(services, context, request)
@@ -449,6 +468,8 @@ async def delete_offsets(
     try:
         if not request.group_id:
             raise ApiError(ErrorCode.INVALID_GROUP_ID, "the group id must not be empty")
+        # An offset that this coordinator does not know needs no record, which would confirm it.
+        await confirm_read(services, context, request.group_id)
         partition = services.groups.partitions.for_key(request.group_id)
         entry = partition.groups.get(request.group_id)
         if entry is None or isinstance(entry.group, ShareGroup):

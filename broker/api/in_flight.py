@@ -8,8 +8,8 @@ would overtake the rejected one.
 A batch counts as in flight if it is for the same partition, on the same connection, and had started
 to arrive when the injected error was sent. Other injected errors do not affect later requests,
 because their real causes can clear up at any moment. Tests can use those errors to reorder batches,
-although the broker keeps an idempotent producer's batches in order (within the limits described in
-`broker/replica/refused_batches.py`).
+although the broker keeps an idempotent producer's batches in order
+(`broker/replica/sequence_gaps.py`).
 """
 
 import fcntl

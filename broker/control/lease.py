@@ -8,8 +8,8 @@ time.
 - Without a session, it also waits, and accepts writes only while all in-sync replicas are still
   fetching from it.
 
-A lease also proves that the broker's state is current, which two responses to consumers require
-(see `broker.coordination.confirmation`).
+A lease also proves that the broker's state is current, which some responses to consumers require
+(see `broker.replica.leader_proofs`).
 
 The broker requests a lease in its heartbeats, but only for a while after it has needed one. It
 measures the lease from the moment it sent the heartbeat, so the lease expires on the broker before

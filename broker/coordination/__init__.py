@@ -4,6 +4,7 @@
     coordinated_partition  loads one such partition's state from its log, and writes changes
     result                 the records and the response that a request produces
     confirmation           the responses that wait for proof that this broker still leads
+    late_requests          recognizes a commit or an EndTxn that its client has given up
     record_writer          appends records, and reports when they are committed
     memory                 limits the memory that clients' state can use
 

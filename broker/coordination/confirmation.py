@@ -15,26 +15,18 @@ controllers are down.
 One confirmed error is reused: once a producer epoch has been fenced, the batches that are waiting
 behind the rejected one get the same error (see `broker.transactions.verification`).
 
-**Two responses that decide where an application resumes need a proof as well.** A lease
-(`broker.control.lease`) is one, because no other leader is elected while it lasts.
+**Committed offsets need a proof as well**, because an application resumes there. Monitors ask for
+them all the time, so that proof writes no record (`broker.replica.leader_proofs`).
 
-- OffsetFetch with `require_stable`, or the application could process records again. The coordinator
-  uses a lease if it holds one, and otherwise commits a record. Only if that fails does it request a
-  lease (`broker.api.group_confirmation.confirm_read`).
-- A leader's OFFSET_OUT_OF_RANGE to a consumer that is past the log end offset, or the consumer
-  could skip records. Nothing may be appended to a user's partition, so this takes a lease. A leader
-  that cannot reach the controllers relies on `Partition.may_be_replaced`, which is not a proof.
-
-A partition with one replica needs neither proof, since no other broker can lead it. Share groups
-need nothing more: ReadShareGroupState commits a new state epoch before it responds, and a share
-consumer has no position to reset.
+Share groups need nothing more: ReadShareGroupState commits a new state epoch before it responds,
+and a share consumer has no position to reset.
 
 Everything else is sent immediately:
 
 - Errors about the request itself, such as INVALID_REQUEST or INVALID_TRANSACTION_TIMEOUT.
 - Errors after which a client retries or rejoins, such as CONCURRENT_TRANSACTIONS,
   REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID or FENCED_MEMBER_EPOCH.
-- The results of all other requests that only read, such as DescribeGroups, ListOffsets or
+- The results of all other requests that only read, such as DescribeGroups or
   DescribeShareGroupOffsets. These are never confirmed, so "not found" is just as recent as any
   other result.
 """

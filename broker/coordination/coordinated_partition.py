@@ -26,6 +26,7 @@ from typing import Generic, Literal, TypeVar
 
 from broker import records_thread
 from broker.coordination.record_writer import RecordWriter
+from broker.moments import LONG_AGO, next_moment
 from broker.replica.partition import Partition
 from broker.replica.prefetch_pool import Lane
 from broker.replica.purgatory import Purgatory
@@ -79,6 +80,8 @@ class CoordinatedPartition(ABC, Generic[Change]):
         were committed."""
         self.partition = partition
         self.leader_epoch: Epoch = partition.leader_epoch
+        self.took_over_at = next_moment() if partition.log.end_offset else LONG_AGO
+        """When this broker took over from an earlier coordinator, if one has written anything."""
         self.is_loaded = False
         self._clock = clock
         self._timeout_ms = timeout_ms

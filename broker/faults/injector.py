@@ -20,6 +20,7 @@ from broker.api.authorization import with_authorization
 from broker.api.context import AnyResponse, BrokerServices, Encoded, Handler, RequestContext
 from broker.api.declaration import Api, Role
 from broker.api.error_responses import error_response
+from broker.api.produce import gap_key
 from broker.api.served import APIS
 from broker.faults import logs
 from broker.faults.affected import affected_partitions, fetched_selector_values, topic_name
@@ -30,7 +31,7 @@ from broker.faults.sessions import SESSION_APIS, Sessions
 from broker.fetch.session import FINAL_EPOCH, INITIAL_EPOCH
 from broker.listener.dispatch import ConnectionFault
 from broker.peers import sending_broker
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.ids import TopicId
 from klamm.faults.fault import (
     APPLICATION_KILLED,
@@ -57,6 +58,8 @@ CLIENTS = "clients"
 """Stands for all callers except other brokers."""
 
 AffectedPartitions = list[AffectedPartition]
+ResponseFaults = Mapping[int, tuple[Fault, AffectedPartitions]]
+"""The faults that match a request, by number."""
 
 
 class Faults:
@@ -217,6 +220,7 @@ class _FaultyApi:
         error_responses: list[Any] = []
         rejected_parts: list[tuple[Any, ErrorCode]] = []
         needing_markers: list[SelectorValues] = []
+        whole_request = request
         for number, fault in self._request_faults.items():
             affected_part, rest = self._split_by_fault(services, context, request, fault)
             if affected_part is None:
@@ -240,6 +244,8 @@ class _FaultyApi:
         response: AnyResponse
         if request is None:
             response = error_responses.pop(0)
+            faults = self._response_faults_of(services, context, whole_request)
+            await self._delay_error(_group_id(whole_request), faults)
         else:
             if error_responses and self._api.key is ApiKey.FETCH:
                 request.max_wait_ms = 0  # Return errors immediately.
@@ -266,30 +272,60 @@ class _FaultyApi:
         self, services: BrokerServices, context: RequestContext, request: Any
     ) -> AnyResponse | Awaitable[AnyResponse]:
         """Handle a request, and apply the response faults."""
-        faults = {
+        faults = self._response_faults_of(services, context, request)
+        if not faults:
+            return self._api.handle(services, context, request)
+        try:
+            response = self._api.handle(services, context, request)
+        except KlammError as error:
+            return self._fail_after_delay(context, request, error, faults)
+        return self._apply_response_faults(services, context, request, response, faults)
+
+    def _response_faults_of(
+        self, services: BrokerServices, context: RequestContext, request: Any
+    ) -> ResponseFaults:
+        return {
             number: (fault, self._affected_partitions(services, context, affected_part, fault))
             for number, fault in self._response_faults.items()
             if (affected_part := self._split_by_fault(services, context, request, fault)[0])
             is not None
         }
-        response = self._api.handle(services, context, request)
-        return (
-            self._apply_response_faults(services, _group_id(request), response, faults)
-            if faults
-            else response
-        )
+
+    async def _delay_error(self, group: str, faults: ResponseFaults) -> None:
+        """Apply the faults that affect a response with an error."""
+        for number, (fault, partitions) in faults.items():
+            if fault.affects_errors:
+                await self._should_inject(number, partitions, group)
+
+    async def _fail_after_delay(
+        self, context: RequestContext, request: Any, error: KlammError, faults: ResponseFaults
+    ) -> AnyResponse:
+        """Respond to a request whose handler has raised an error. The dispatcher could not do that
+        for Produce, because it drops a request with records while the handler waits."""
+        await self._delay_error(_group_id(request), faults)
+        if isinstance(error, ApiError):
+            key = context.api_key
+            response = error_response(key, context.api_version, request, error.code, error.message)
+            if response is not None:
+                return response
+        raise error
 
     async def _apply_response_faults(
         self,
         services: BrokerServices,
-        group: str,
+        context: RequestContext,
+        request: Any,
         response: AnyResponse | Awaitable[AnyResponse],
-        faults: Mapping[int, tuple[Fault, AffectedPartitions]],
+        faults: ResponseFaults,
     ) -> AnyResponse:
-        """Apply the response faults. They skip a response with an error, because its request had no
-        effect. A consumer's Fetch counts only if it returned records."""
-        response = await _wait_for_response(response)
+        """Apply the response faults. A consumer's Fetch counts only if it returned records."""
+        group = _group_id(request)
+        try:
+            response = await _wait_for_response(response)
+        except KlammError as error:
+            return await self._fail_after_delay(context, request, error, faults)
         if has_error(response):
+            await self._delay_error(group, faults)
             return response
         for number, (fault, partitions) in faults.items():
             topics: tuple[str, ...] = ()
@@ -352,13 +388,14 @@ def _keep_from_being_overtaken(
     services: BrokerServices, context: RequestContext, request: ProduceRequest, code: ErrorCode
 ) -> None:
     """Keep later batches from overtaking a request that a fault has rejected with `code`; see
-    `broker.replica.refused_batches` and `broker.api.in_flight`."""
+    `broker.replica.sequence_gaps` and `broker.api.in_flight`."""
     for topic in request.topic_data:
         if name := topic_name(services, topic.name, topic.topic_id):
             for partition_data in topic.partition_data:
-                services.replicas.on_refused(
-                    (name, partition_data.index), partition_data.records, code
-                )
+                partition = services.replicas.partition(name, partition_data.index)
+                if partition is not None and partition_data.records:
+                    key = gap_key(partition, partition_data.records)
+                    services.replicas.sequence_gaps.on_batch(*key, context.connection.accepted_at)
                 if code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
                     context.connection.in_flight.on_refused(name, partition_data.index)
 

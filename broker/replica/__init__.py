@@ -20,7 +20,8 @@
     producer_state          tracks what each producer has appended
     producer_state_manager  rebuilds the producer state from the log
     aborted_transactions    a compact list of a partition's aborted transactions
-    refused_batches         keeps a new producer's batches from overtaking a rejected batch
+    sequence_gaps           keeps a producer's batch from overtaking an earlier one
+    leader_proofs           proves that this broker still leads, before it reports an offset
     read_replica            chooses the replica that a consumer should read from
     markers                 the control batches that commit or abort transactions
     fetchers, link          one fetcher for each leader, and its connection
@@ -44,5 +45,5 @@
 
 Only the metadata image determines a replica's role, and a follower accepts records only from the
 leader of the current epoch. A request that cannot be answered yet is parked until an event or its
-deadline wakes it, so nothing polls.
+deadline wakes it.
 """

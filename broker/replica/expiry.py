@@ -10,7 +10,13 @@ from broker.replica import task_failures
 from broker.replica.compaction import Compaction, save_producers_up_to
 from broker.replica.context import ReplicaContext
 from broker.replica.partition import Partition
-from broker.replica.producer_state import next_producer_limit
+from broker.replica.producer_state import (
+    ALL_PRODUCERS_MAX,
+    ProducerLimits,
+    Producers,
+    is_recent,
+    next_producer_limit,
+)
 from klamm.common.errors import StorageError, UnflushedError, lacks_descriptor
 from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
@@ -22,6 +28,8 @@ _log = logger(__name__)
 INITIAL_DELAY_MS = 30_000
 """The time from startup to the first retention check, as in Kafka."""
 
+COUNTED_PER_STEP = 1_000
+
 
 async def expire_producers(
     partitions: Iterable[Partition],
@@ -30,18 +38,34 @@ async def expire_producers(
     limit: int,
     *,
     all_partitions: bool,
-) -> int:
+) -> ProducerLimits:
     """Remove idempotent producers that have expired, and the oldest ones of partitions that have
-    more than `limit`. Returns the next limit."""
-    total_count = 0
+    more than `limit`. Returns the next limits."""
+    tables = {partition: partition.producers.table for partition in partitions}
+    total_count = sum(map(len, tables.values()))
+    recent_total = 0
     time_slices = TimeSlices()
-    for partition in list(partitions):
-        producer_count = len(partition.producers.table)
-        total_count += producer_count
-        if all_partitions or producer_count > limit * 1.1:
+    for partition, table in tables.items():
+        is_crowded = len(table) > limit * 1.1
+        recent_count = 0
+        if is_crowded or total_count >= ALL_PRODUCERS_MAX:
+            recent_count = await _count_recent(table, now_ms, time_slices)
+            recent_total += recent_count
+        # A pass takes time in proportion to the table, so wait until it can remove a good part.
+        if all_partitions or (is_crowded and len(table) > recent_count * 1.1):
             partition.producers.expire(now_ms, expiration_ms, partition.log_start_offset, limit)
             await time_slices.wait()
-    return next_producer_limit(limit, total_count)
+    next_limit = next_producer_limit(limit, total_count)
+    return ProducerLimits(next_limit, is_broker_full=recent_total >= ALL_PRODUCERS_MAX)
+
+
+async def _count_recent(table: Producers, now_ms: int, time_slices: TimeSlices) -> int:
+    recent_count = 0
+    for number, producer in enumerate(table.values()):
+        if number % COUNTED_PER_STEP == 0:
+            await time_slices.wait()
+        recent_count += is_recent(producer, now_ms)
+    return recent_count
 
 
 async def expire_all(

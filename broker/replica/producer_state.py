@@ -35,13 +35,18 @@ TRANSACTION_V2 = 2
 REMEMBERED_BATCHES_MAX = 5
 
 PRODUCERS_MAX = 100_000
-"""The maximum number of producers per partition. Beyond it, the longest-idle ones are removed."""
+"""The maximum number of producers per partition. Beyond it, the longest-idle ones are removed,
+unless they are recent."""
 
 PRODUCERS_MIN = 1_000
 """The lowest that this limit goes when a broker has too many producers in total."""
 
 ALL_PRODUCERS_MAX = 300_000
 """The maximum number of producers across all of a broker's partitions. Each takes about 1 KB."""
+
+RECENT_MS = 300_000
+"""A producer that has written within this time may still retry, so no limit removes it. Clients
+give up after two to five minutes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,11 +127,25 @@ Producers = Map[int, Producer]
 NO_PRODUCERS: Producers = Map()
 
 
+def follows(sequence: int, earlier: int) -> bool:
+    """Whether a sequence number comes after another one. They wrap around."""
+    return 0 < (sequence - earlier) % (SEQUENCE_MAX + 1) <= SEQUENCE_MAX // 2
+
+
+def skips_sequences(producers: Producers, batch: IncomingBatch) -> bool:
+    """Whether the partition knows nothing of some batches before this one; see `sequence_gaps`."""
+    producer = producers.get(batch.producer_id)
+    if producer is None or batch.epoch > producer.epoch:
+        return batch.first_sequence != 0
+    last_sequence = producer.batches[-1].last_sequence if producer.batches else NO_SEQUENCE
+    return batch.epoch == producer.epoch and follows(batch.first_sequence, last_sequence + 1)
+
+
 def check(
     producers: Producers, batch: IncomingBatch, *, is_new: bool = False
 ) -> Duplicate | ErrorCode:
-    """Decide whether this batch may be appended. `is_new` means that its producer cannot have
-    written to this partition before in the batch's epoch.
+    """Decide whether this batch may be appended, given that no earlier one is on its way. `is_new`
+    means that its producer cannot have written to this partition before in the batch's epoch.
 
     Returns:
         NONE: It may.
@@ -138,7 +157,7 @@ def check(
     producer = producers.get(batch.producer_id)
     if producer is None:
         # Its state may have expired, so any sequence number is accepted. If it has never written
-        # here, the batches before this one are missing (KAFKA-15591).
+        # here, the batches before this one are missing.
         is_gap = is_new and batch.first_sequence != 0
         return ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER if is_gap else ErrorCode.NONE
     if batch.epoch < producer.epoch:
@@ -295,6 +314,21 @@ def producers_before(producers: Producers, start: Offset, end: Offset) -> Produc
     return NO_PRODUCERS.update(earlier_producers)
 
 
+class ProducerLimits(NamedTuple):
+    """The current limits for the producers of a broker's partitions."""
+
+    per_partition: int = PRODUCERS_MAX
+    is_broker_full: bool = False
+    """Whether there are ALL_PRODUCERS_MAX recent producers."""
+
+    def has_room(self, producers: Producers, producer_id: int) -> bool:
+        """Whether a partition may take a batch of this producer. One that is within its limit
+        always may, or a few producers that write to thousands of partitions would lock out all
+        others."""
+        is_full = self.is_broker_full and len(producers) >= self.per_partition
+        return not is_full or producer_id in producers
+
+
 def next_producer_limit(limit: int, count: int) -> int:
     """Return the next per-partition producer limit. If there are too many producers in total, it
     makes the partitions with the most producers drop some.
@@ -308,11 +342,15 @@ def next_producer_limit(limit: int, count: int) -> int:
     return min(PRODUCERS_MAX, limit * 2) if count < ALL_PRODUCERS_MAX // 2 else limit
 
 
+def is_recent(producer: Producer, now_ms: int) -> bool:
+    return now_ms - producer.last_append_ms < RECENT_MS
+
+
 def without_expired(
     producers: Producers, now_ms: int, expiration_ms: int, limit: int = PRODUCERS_MAX
 ) -> Producers:
-    """The table without producers that were idle for too long, or exceed the limit. Takes time in
-    proportion to their number.
+    """The table without producers that were idle for too long, or that exceed the limit and are not
+    recent. Takes time in proportion to their number.
 
     Producers with an open transaction are kept, since otherwise nobody would know that it is open.
     """
@@ -328,6 +366,7 @@ def without_expired(
     ]
     surplus = len(producers) - len(expired_ids) - limit
     if surplus > 0:
-        oldest_first = sorted(candidates)
+        idle_ms = min(expiration_ms, RECENT_MS)
+        oldest_first = sorted(one for one in candidates if now_ms - one[0] >= idle_ms)
         expired_ids = [producer_id for _, producer_id in oldest_first[: len(expired_ids) + surplus]]
     return producers.update({}, expired_ids) if expired_ids else producers

@@ -156,8 +156,6 @@ class Roles:
         registration = self._registration_in(image)
         if self.has_registration and registration != self._registration:
             self._suspend()
-        if delta.topics_removed or not self.has_registration:
-            self._context.first_new_producer_id = image.next_producer_id
         if delta.brokers_changed or not self.has_registration:
             self._context.active_brokers = {
                 broker.broker_id: broker.broker_epoch

@@ -12,11 +12,13 @@ from contextlib import suppress
 from typing import Protocol
 
 from broker.advanced_clock import AdvancedClock
+from broker.coordination import late_requests
 from broker.coordination.confirmation import FINAL_TRANSACTION_ERRORS
 from broker.coordination.coordinated_partition import Entry, Work
 from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory, Owner
 from broker.coordination.record_writer import tombstone_batches
+from broker.moments import Moment
 from broker.replica.manager import ReplicaManager
 from broker.replica.producer_state import TRANSACTION_V2, ProducerEpoch
 from broker.replica.roles import TopicsDelta
@@ -131,9 +133,10 @@ class TransactionCoordinator:
         producer: ProducerEpoch,
         partitions: Iterable[TopicPartition],
         version: int,
+        connection: Moment | None = None,
     ) -> PartitionErrors:
         """AddPartitionsToTxn: add partitions to the producer's transaction. `version` is its
-        transaction version."""
+        transaction version, and `connection` is set if the producer itself sends the request."""
         partitions = frozenset(partitions)
         partition = self.partitions.for_key(transactional_id)
         entry = await partition.wait_until_changeable(transactional_id)
@@ -142,7 +145,7 @@ class TransactionCoordinator:
         async with partition.confirming_final_errors():
             added = state.add_partitions(entry.transaction, producer, partitions, version, now_ms)
         self.memory.reserve(PARTITION_BYTES * len(partitions - existing), Owner.EXISTING)
-        await partition.execute(entry, entry.transition_to(added))
+        await partition.execute(entry, entry.transition_to(added), connection)
         return dict.fromkeys(partitions, ErrorCode.NONE)
 
     async def verify_partitions(
@@ -162,10 +165,15 @@ class TransactionCoordinator:
         return codes
 
     async def end_transaction(
-        self, transactional_id: str, producer: ProducerEpoch, is_commit: bool, version: int
+        self,
+        transactional_id: str,
+        producer: ProducerEpoch,
+        is_commit: bool,
+        version: int,
+        connection: Moment,
     ) -> ProducerEpoch:
         """EndTxn: commit or abort. Returns once the decision is committed, with the producer id and
-        epoch to use from now on."""
+        epoch to use from now on. May also raise LateRequestError."""
         partition = self.partitions.for_key(transactional_id)
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         now_ms = self._clock.wall_ms()
@@ -173,6 +181,8 @@ class TransactionCoordinator:
             ended = state.end_transaction(
                 entry.transaction, producer, is_commit, version, new_id, now_ms
             )
+        if version < TRANSACTION_V2 and entry.start is not None:
+            late_requests.check_end(entry.start, connection)
         if ended is entry.transaction and version < TRANSACTION_V2:
             # This looks like a retry. But these producers keep their epoch, so it may also be the
             # end of a later transaction that only the next coordinator knows about.

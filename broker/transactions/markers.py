@@ -6,16 +6,22 @@ decision ─▶ partitions by leader ─▶ WriteTxnMarkers to each ─▶ retry
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import count
 
 from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
 from broker.replica.producer_state import Marker
-from broker.transactions.marker_log import MarkerAppender, PartitionErrors
+from broker.transactions.marker_log import (
+    MarkerAppender,
+    MarkerRequest,
+    MarkerTarget,
+    PartitionErrors,
+)
 from broker.transactions.state import by_topic
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import NO_NODE, NodeId, TopicPartition
+from klamm.common.ids import NO_NODE, NodeId, TopicPartition, random_uuid
 from klamm.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerResult,
@@ -40,13 +46,15 @@ _FINAL_CODES = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
 """The results after which a marker is not resent. INVALID_PRODUCER_EPOCH means that the partition
 knows a newer epoch or a later transaction of the producer, so this one has already ended there."""
 
+Targets = dict[TopicPartition, MarkerTarget]
+
 
 @dataclass(slots=True, eq=False)
 class _QueuedMarker:
     """A marker that waits to be sent to one leader."""
 
     marker: Marker
-    partitions: list[TopicPartition]
+    partitions: Targets
     future: "asyncio.Future[PartitionErrors]"
 
 
@@ -60,6 +68,8 @@ class MarkerSender:
         self._replicas = replicas
         self._appender = appender
         self._peers = peers
+        self._sender_id = random_uuid()
+        self._request_numbers = count(1)
         self._queued: defaultdict[NodeId, list[_QueuedMarker]] = defaultdict(list)
         self._send_tasks: dict[NodeId, asyncio.Task[None]] = {}
 
@@ -90,21 +100,21 @@ class MarkerSender:
                 retry_s = min(2 * retry_s, RETRY_S_MAX)
         retries.succeeded()
 
-    def _by_leader(self, partitions: set[TopicPartition]) -> dict[NodeId, list[TopicPartition]]:
+    def _by_leader(self, partitions: set[TopicPartition]) -> dict[NodeId, Targets]:
         """The partitions by leader, without deleted ones. Those that have no leader are under
         NO_NODE."""
-        by_leader: dict[NodeId, list[TopicPartition]] = {}
+        by_leader: dict[NodeId, Targets] = {}
         topics = self._replicas.image.topics
         for topic_partition in sorted(partitions, key=str):
             topic = topics.named(topic_partition.topic)
             if topic is not None and topic_partition.partition < len(topic.partitions):
-                by_leader.setdefault(topic.partitions[topic_partition.partition].leader, []).append(
-                    topic_partition
-                )
+                partition = topic.partitions[topic_partition.partition]
+                target = MarkerTarget(topic.topic_id, partition.leader_epoch)
+                by_leader.setdefault(partition.leader, {})[topic_partition] = target
         return by_leader
 
     async def _send_to_leader(
-        self, marker: Marker, leader: NodeId, partitions: list[TopicPartition]
+        self, marker: Marker, leader: NodeId, partitions: Targets
     ) -> PartitionErrors:
         if leader == self._node_id:
             return await self._appender.append(marker, partitions)
@@ -128,8 +138,9 @@ class MarkerSender:
         """Send waiting markers to this leader until there are none."""
         while waiting := self._queued[leader][:MARKERS_MAX]:
             del self._queued[leader][:MARKERS_MAX]
+            request = _request(waiting, MarkerRequest(self._sender_id, next(self._request_numbers)))
             try:
-                response = await self._peers.send(leader, VERSION, _request(waiting))
+                response = await self._peers.send(leader, VERSION, request)
                 by_producer = {
                     marker.producer_id: _error_codes(marker) for marker in response.markers
                 }
@@ -151,8 +162,10 @@ class MarkerSender:
         self._peers.close()
 
 
-def _request(waiting: Iterable[_QueuedMarker]) -> WriteTxnMarkersRequest:
+def _request(waiting: Iterable[_QueuedMarker], order: MarkerRequest) -> WriteTxnMarkersRequest:
     return WriteTxnMarkersRequest(
+        sender_id=order.sender_id,
+        request_number=order.number,
         markers=[
             WritableTxnMarker(
                 producer_id=marker.marker.producer_id,
@@ -160,14 +173,22 @@ def _request(waiting: Iterable[_QueuedMarker]) -> WriteTxnMarkersRequest:
                 transaction_result=marker.marker.is_commit,
                 coordinator_epoch=marker.marker.coordinator_epoch,
                 transaction_version=marker.marker.transaction_version,
-                topics=[
-                    WritableTxnMarkerTopic(name=topic, partition_indexes=indexes)
-                    for topic, indexes in by_topic(marker.partitions).items()
-                ],
+                topics=list(_topics(marker.partitions)),
             )
             for marker in waiting
-        ]
+        ],
     )
+
+
+def _topics(partitions: Targets) -> Iterator[WritableTxnMarkerTopic]:
+    for topic, indexes in by_topic(partitions).items():
+        targets = [partitions[TopicPartition(topic, index)] for index in indexes]
+        yield WritableTxnMarkerTopic(
+            name=topic,
+            partition_indexes=indexes,
+            topic_id=targets[0].topic_id,
+            leader_epochs=[target.leader_epoch for target in targets],
+        )
 
 
 def _error_codes(result: WritableTxnMarkerResult) -> PartitionErrors:

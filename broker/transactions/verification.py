@@ -24,9 +24,10 @@ from klamm.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,
 )
+from klamm.protocol.schema import ZERO_UUID
 
 ADD_PARTITIONS_VERSION = 5
-"""Version of AddPartitionsToTxn between brokers. Both run the same release."""
+"""Version of AddPartitionsToTxn between brokers."""
 
 REPLACED_CHECK_S = 0.25
 """How often a leader that waits for the coordinator checks whether it may have been replaced."""
@@ -223,6 +224,7 @@ class TransactionVerifier:
         partitions: list[TopicPartition],
         adds_partitions: bool,
     ) -> PartitionErrors:
+        topic_ids = self._replicas.image.topics.by_name
         request = AddPartitionsToTxnRequest(
             transactions=[
                 AddPartitionsToTxnTransaction(
@@ -231,7 +233,9 @@ class TransactionVerifier:
                     producer_epoch=producer.epoch,
                     verify_only=not adds_partitions,
                     topics=[
-                        AddPartitionsToTxnTopic(name=topic, partitions=indexes)
+                        AddPartitionsToTxnTopic(
+                            name=topic, partitions=indexes, topic_id=topic_ids.get(topic, ZERO_UUID)
+                        )
                         for topic, indexes in by_topic(partitions).items()
                     ],
                 )

@@ -209,6 +209,12 @@ class Fault:
             return self.when != BEFORE
         return self.then in (RESPONSE_LOST, RESPONSE_HELD, RESPONSE_LATE, BROKER_KILLED)
 
+    @property
+    def affects_errors(self) -> bool:
+        """Whether a fault that `affects_response` also affects one with an error. The others wait
+        for a request that has taken effect, since only its retry can do harm."""
+        return self.is_held or (self.is_late and self.times is None)
+
     def fires(self, matches: int) -> bool:
         """Whether the fault affects the next matching request, after `matches` earlier matches."""
         return matches >= self.after and not self.is_used_up(matches)

@@ -58,8 +58,11 @@ async def positions_at(client: KafkaClient, topic: str, timestamp: int) -> Posit
         timestamp: In milliseconds since the Unix epoch, or a `Timestamp`.
     """
     partitions = [TopicPartition(topic, index) for index in await _partitions(client, topic)]
-    ends = await offsets.find(client, partitions, Timestamp.LATEST, waits=False)
-    positions = ends | await offsets.find(client, partitions, timestamp, waits=False)
+    positions = {}
+    # A leader that cannot prove that it still leads reports only the earliest offset.
+    if timestamp not in (Timestamp.EARLIEST, Timestamp.LATEST):
+        positions = await offsets.find(client, partitions, Timestamp.LATEST, waits=False)
+    positions |= await offsets.find(client, partitions, timestamp, waits=False)
     return {index: offset for (_, index), offset in positions.items()}
 
 

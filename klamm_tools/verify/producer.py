@@ -113,7 +113,7 @@ class NumberedProducer:
         self._client = Producer(self._config)
         self._error = None
         self._in_flight = 0
-        # A broker may accept any sequence number from a producer that it does not know yet. If it
+        # Apache Kafka accepts any sequence number from a producer that it does not know yet. If it
         # rejected the first batch, the second could overtake it, so the first is sent alone.
         self._in_flight_max = 1
 

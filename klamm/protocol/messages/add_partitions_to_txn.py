@@ -5,13 +5,27 @@ version 5 on, the error may be TRANSACTION_ABORTABLE.
 """
 
 from klamm.protocol.api import ApiKey, Request
-from klamm.protocol.schema import Bool, Int16, Int32, Int64, String, array, message, wire
+from klamm.protocol.schema import (
+    FIRST_OWN_TAG,
+    ZERO_UUID,
+    Bool,
+    Int16,
+    Int32,
+    Int64,
+    String,
+    Uuid,
+    array,
+    message,
+    wire,
+)
 
 
 @message
 class AddPartitionsToTxnTopic:
     name: String = ""
     partitions: list[Int32] = array()
+    topic_id: Uuid = wire("4+", default=ZERO_UUID, tag=FIRST_OWN_TAG)
+    """Klamm's own: the topic that a leader is about to write to."""
 
 
 @message

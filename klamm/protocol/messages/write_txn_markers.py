@@ -2,12 +2,15 @@
 
 from klamm.protocol.api import ApiKey, Request
 from klamm.protocol.schema import (
+    FIRST_OWN_TAG,
+    ZERO_UUID,
     Bool,
     Int8,
     Int16,
     Int32,
     Int64,
     String,
+    Uuid,
     array,
     message,
     wire,
@@ -18,6 +21,9 @@ from klamm.protocol.schema import (
 class WritableTxnMarkerTopic:
     name: String = ""
     partition_indexes: list[Int32] = array()
+    topic_id: Uuid = wire("1+", default=ZERO_UUID, tag=FIRST_OWN_TAG)
+    leader_epochs: list[Int32] = array("1+", tag=FIRST_OWN_TAG + 1)
+    """Klamm's own: the topic and the leader epochs that the marker is meant for."""
 
 
 @message
@@ -35,6 +41,9 @@ class WriteTxnMarkersRequest(Request["WriteTxnMarkersResponse"]):
     api_key = ApiKey.WRITE_TXN_MARKERS
 
     markers: list[WritableTxnMarker] = array()
+    sender_id: Uuid = wire("1+", default=ZERO_UUID, tag=FIRST_OWN_TAG)
+    request_number: Int64 = wire("1+", default=0, tag=FIRST_OWN_TAG + 1)
+    """Klamm's own: identifies the sending process, and counts its requests."""
 
 
 @message

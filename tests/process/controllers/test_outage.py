@@ -234,6 +234,8 @@ def lose_replica(kafka: Cluster) -> Check:
     kafka.kill("broker-3")
     with pytest.raises(NoMajorityError, match="cannot tell who leads orders"):
         kafka.records(TOPIC)
+    consumed = klamm("consume", TOPIC, "--from-beginning", "-n", "1", *local(kafka))
+    assert consumed == (0, "first\n", "")
     errors: list[object] = []
     client = producer(kafka, {})
     client.produce(TOPIC, "waiting", on_delivery=lambda error, _: errors.append(error))

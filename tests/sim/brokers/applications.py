@@ -100,6 +100,16 @@ class Transactional(Client):
         key = ApiKey.ADD_PARTITIONS_TO_TXN
         await self.coordinate(TRANSACTIONS_TOPIC, name, key, 3, request, _of_added)
 
+    async def add_offsets(self, name: str, producer: ProducerEpoch, group: str) -> None:
+        request = AddOffsetsToTxnRequest(
+            transactional_id=name,
+            producer_id=producer.producer_id,
+            producer_epoch=producer.epoch,
+            group_id=group,
+        )
+        key = ApiKey.ADD_OFFSETS_TO_TXN
+        await self.coordinate(TRANSACTIONS_TOPIC, name, key, 3, request, top_code)
+
     async def send_offset(
         self,
         name: str,
@@ -264,14 +274,7 @@ class Application(Transactional):
         """Commit that all records up to this one are copied."""
         producer = life.producer
         if self._version < 2:
-            request = AddOffsetsToTxnRequest(
-                transactional_id=life.name,
-                producer_id=producer.producer_id,
-                producer_epoch=producer.epoch,
-                group_id=self.name,
-            )
-            key = ApiKey.ADD_OFFSETS_TO_TXN
-            await self.coordinate(TRANSACTIONS_TOPIC, life.name, key, 3, request, top_code)
+            await self.add_offsets(life.name, producer, self.name)
         row = TxnOffsetCommitRequestPartition(
             partition_index=self._index,
             committed_offset=last.offset + 1,

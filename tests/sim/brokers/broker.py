@@ -34,7 +34,7 @@ from tests.sim.brokers.controller_client import SimClient
 from tests.sim.brokers.controllers import PORT, host, rack
 from tests.sim.brokers.fetch_connections import SeededSessions
 from tests.sim.brokers.metadata_follower import SimFollower
-from tests.sim.brokers.network import SIZE_BYTES, Link, Reply
+from tests.sim.brokers.network import COORDINATOR_ROLES, SIZE_BYTES, Link, Reply
 from tests.sim.disk import SimFiles
 from tests.sim.loop import NODE, SimulatedLoop
 
@@ -335,6 +335,8 @@ class SimBroker:
                         dispatcher.finish_with_error(answered, error)
                     else:
                         dispatcher.finish(answered, answer)
+                if answered.closes_connection and answered.api.role in COORDINATOR_ROLES:
+                    client.connection.is_closed = True
                 answered = answered.frame or []
         except ConnectionFault as error:
             self._world.found(error)

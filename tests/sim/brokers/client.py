@@ -9,7 +9,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.replica.producer_state import ProducerEpoch
 from klamm.common.errors import ErrorCode, KlammError
@@ -46,7 +45,7 @@ from klamm.storage.record_batch import (
 from klamm.storage.records import NewRecord
 from klamm.storage.verify import find_damage
 from tests.sim.brokers.fetch_connections import FetchConnections
-from tests.sim.brokers.network import CLIENTS, Connection
+from tests.sim.brokers.network import CLIENTS, COORDINATOR_ROLES, Connection
 
 if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
@@ -160,6 +159,8 @@ class Client:
         """The largest leader epoch of each partition that was seen, with its leader."""
         self._coordinators: dict[tuple[str, int], tuple[int, NodeId]] = {}
         """The leader epoch and leader of each internal partition, from the last lookup."""
+        self._connections: dict[NodeId, Connection] = {}
+        """To coordinators."""
         self._positions: dict[tuple[str, int], Position] = {}
         asks_for_sessions = next(world.client_numbers) % 2 == 1
         self._fetches = FetchConnections(world.network, asks_for_sessions=asks_for_sessions)
@@ -188,7 +189,7 @@ class Client:
             if leader not in world.brokers:
                 await asyncio.sleep(world.rng.uniform(*AGAIN_S))
                 continue
-            if APIS[key].role in (Role.GROUP_COORDINATOR, Role.TRANSACTION_COORDINATOR):
+            if APIS[key].role in COORDINATOR_ROLES:
                 self._coordinators[topic, index] = epoch, leader
             if fenced is not None:
                 fenced.current_leader_epoch = epoch
@@ -219,9 +220,22 @@ class Client:
                 server, version, message, REQUEST_S, is_patient=self.is_patient
             )
         connection = Connection(server, is_patient=self.is_patient)
-        return await self.world.network.ask_on(
-            CLIENTS, connection, key, version, message, REQUEST_S
-        )
+        if APIS[key].role in COORDINATOR_ROLES:
+            connection = self._connections.setdefault(server, connection)
+        is_usable = False
+        try:
+            response = await self.world.network.ask_on(
+                CLIENTS, connection, key, version, message, REQUEST_S
+            )
+            is_usable = not connection.is_closed
+            return response
+        finally:
+            if not is_usable and self._connections.get(server) is connection:
+                self.abandon(server)
+
+    def abandon(self, coordinator: NodeId) -> Connection:
+        """Continue on a new connection. Requests that were sent on this one may still arrive."""
+        return self._connections.pop(coordinator)
 
     def _leader(self, topic: str, index: int) -> tuple[int, NodeId]:
         """The leader epoch of the partition and its leader, or -1, according to the metadata of a
@@ -259,6 +273,24 @@ class Client:
         answer = await self.settle(topic, index, ApiKey.PRODUCE, version, request, _of_produce)
         return int(answer.responses[0].partition_responses[0].base_offset)
 
+    async def try_append(self, index: int, topic: str, request: ProduceRequest) -> int | None:
+        """Send a batch once, to whichever broker seems to lead. Returns its offset if it succeeds.
+
+        Raises:
+            RefusedError.
+        """
+        _, leader = self._leader(topic, index)
+        if leader not in self.world.brokers:
+            return None
+        try:
+            response = await self._ask_once(leader, ApiKey.PRODUCE, 11, request)
+        except ConnectionError:
+            return None
+        row = response.responses[0].partition_responses[0]
+        if row.error_code and row.error_code not in self.passing:
+            raise RefusedError(ApiKey.PRODUCE, ErrorCode(row.error_code))
+        return None if row.error_code else int(row.base_offset)
+
     async def append_in_order(
         self, index: int, topic: str, requests: Sequence[ProduceRequest], version: int = 11
     ) -> list[int | None]:
@@ -282,7 +314,7 @@ class Client:
                 row = response.responses[0].partition_responses[0]
                 if row.error_code == ErrorCode.NONE:
                     offsets[at] = row.base_offset
-                elif row.error_code not in {*self.passing, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER}:
+                elif row.error_code not in self.passing:
                     refusals.append(ErrorCode(row.error_code))
 
         refusals: list[ErrorCode] = []

@@ -60,10 +60,11 @@ def _replica_of(broker: SimBroker) -> Partition:
 
 
 class OvertakenBatch(_OnePartition):
-    """A broker becomes the leader between the first two batches of a new idempotent producer."""
+    """A new idempotent producer's first batch is lost on its way to the leader, and its second one
+    goes to the next leader."""
 
     async def take_steps(self, leader: SimBroker, second: SimBroker, third: SimBroker) -> None:
-        await self._write()  # An empty partition would notice the gap in the sequence numbers.
+        await self._write()
         world = self.world
         client = Client(world)
         producer = ProducerEpoch(await world.next_id(0), 0)
@@ -72,11 +73,9 @@ class OvertakenBatch(_OnePartition):
             client.produce_request(0, TOPIC, [NewRecord(value)], producer, sequence)
             for sequence, value in enumerate(values)
         ]
-        send = partial(world.network.ask, CLIENTS, second.id, ApiKey.PRODUCE, 11)
-        await send(requests[0], REQUEST_S)
         await world.operate(partial(world.controllers.move_leader, TOPIC, 0, second.id))
         replica = await self._next_leader()
-        await send(requests[1], REQUEST_S)
+        await world.network.ask(CLIENTS, second.id, ApiKey.PRODUCE, 11, requests[1], REQUEST_S)
         await client.append_in_order(0, TOPIC, requests)
         stored = [value for _, value in entries(replica, LOG_START, replica.log.end_offset)]
         assert stored[1:] == values, f"both batches were acknowledged, but the log has {stored}"

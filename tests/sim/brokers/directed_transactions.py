@@ -14,14 +14,14 @@ from tests.sim.brokers.stories import Story
 from tests.sim.brokers.world import BROKERS, BrokersWorld
 
 
-class _UndelayedStory(Story):
+class UndelayedStory(Story):
     """A story in which no message is held back."""
 
     def __init__(self, world: BrokersWorld) -> None:
         super().__init__(world, before_step=lambda: asyncio.sleep(0))
 
 
-class LostCoordinator(_UndelayedStory):
+class LostCoordinator(UndelayedStory):
     """The transaction coordinator dies with a commit that it could not replicate."""
 
     async def tell(self) -> tuple[list[bytes], int]:
@@ -34,7 +34,7 @@ class LostCoordinator(_UndelayedStory):
         return [b"committed"], NO_OFFSET
 
 
-class CompactedTransaction(_UndelayedStory):
+class CompactedTransaction(UndelayedStory):
     """A replica copies a transaction from a log that is already compacted, and then leads."""
 
     async def tell(self) -> tuple[list[bytes], int]:

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import Any
 
+from broker.api import fetch
 from broker.coordination.record_writer import WriteCallback
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.group_partition import GroupPartition
-from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from tests.sim.planting import Mutant, Patch
 
@@ -54,7 +54,11 @@ MUTANTS = (
     Mutant(
         "woken leader resets consumers",
         "a leader sends OFFSET_OUT_OF_RANGE until it suspects that it was replaced",
-        _patch(Partition, "_check_log_end_is_current", Partition._check_still_leader),
+        _patch(
+            fetch._ReadPass,
+            "_needs_proof",
+            lambda self, partition, entry: partition.may_be_replaced,
+        ),
         GROUPS,
     ),
     Mutant(

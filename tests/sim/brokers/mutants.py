@@ -32,6 +32,7 @@ from tests.sim.brokers import (
     failover_mutants,
     flush_mutants,
     group_mutants,
+    late_mutants,
     mismatch_mutants,
     power_mutants,
     replication_mutants,
@@ -262,7 +263,7 @@ MUTANTS = (
     ),
     Mutant(
         "woken coordinator rewinds offsets",
-        "a coordinator returns stable offsets until it suspects that it was replaced",
+        "a coordinator returns offsets until it suspects that it was replaced",
         _patch(group_offsets, "confirm_read", _without_asking),
     ),
     Mutant(
@@ -295,4 +296,5 @@ MUTANTS = (
     *throttle_mutants.MUTANTS,
     *power_mutants.MUTANTS,
     *flush_mutants.MUTANTS,
+    *late_mutants.MUTANTS,
 )

@@ -7,9 +7,10 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from math import ceil, inf
+from math import ceil
 from typing import Any, Protocol
 
+from broker.api.declaration import Role
 from broker.listener.dispatch import Client
 from klamm.common.ids import NodeId
 from klamm.protocol import codec, header
@@ -18,6 +19,7 @@ from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.sim.loop import SimulatedLoop
 
 SIZE_BYTES = 4
+FOLLOWER_FETCH_VERSION = 17
 CLIENTS = NodeId(-1)
 """All clients are at the same place in the network."""
 CONTROLLERS = NodeId(-11), NodeId(-12), NodeId(-13)
@@ -31,9 +33,8 @@ STRAGGLES = 0.3
 """Share of the lost requests that TCP still delivers when the link works again, even if their
 sender has given up and sent others since."""
 
-UNFENCED_UNTIL = {ApiKey.END_TXN: 5, ApiKey.TXN_OFFSET_COMMIT: 5, ApiKey.OFFSET_COMMIT: inf}
-"""Before these versions, nothing tells a broker that a request is older than the client's latest,
-so these never straggle: they would end the next transaction, or set an offset back."""
+COORDINATOR_ROLES = Role.GROUP_COORDINATOR, Role.TRANSACTION_COORDINATOR
+"""A client keeps its connection for these requests, until it gives one up or is disconnected."""
 
 PATIENCE_S = 30.0
 """How long a patient client waits for a frozen broker: the default timeout of the Java client."""
@@ -75,6 +76,11 @@ class Connection:
     long timeout, without making it wait that long for each lost message."""
     client: Client = field(default_factory=lambda: Client("client", 0, "PLAINTEXT", {}))
     """What the broker knows of this connection, such as the appends that wait."""
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the broker has closed it."""
+        return self.client.connection.is_closed
 
     def reaches(self, incarnation: str | None) -> bool:
         """Whether a request that arrives now gets to this process."""
@@ -184,7 +190,8 @@ class Network:
             self.send(receiver, sender, lambda: take(data))
 
         def deliver() -> None:
-            if not connection.reaches(server.incarnation) or server.incarnation is None:
+            is_open = connection.reaches(server.incarnation) and not connection.is_closed
+            if not is_open or server.incarnation is None:
                 reply(None)
             else:
                 self.loop.spawn(
@@ -194,7 +201,7 @@ class Network:
         was_broken = connection.is_broken
         self._send_on(sender, connection, deliver)
         is_lost = connection.is_broken and not was_broken
-        if is_lost and version >= UNFENCED_UNTIL.get(key, 0) and self._rng.random() < STRAGGLES:
+        if is_lost and self._rng.random() < STRAGGLES:
             connection.reaches(server.incarnation)
             self._retransmit(sender, connection, deliver, RETRANSMIT_S)
         if connection.is_patient:
@@ -228,14 +235,22 @@ class Link:
 
     def __init__(self, network: Network, sender: NodeId, receiver: NodeId) -> None:
         self._network = network
-        self._ends = sender, receiver
+        self._sender = sender
+        self._connection = Connection(receiver)
         self._closed: asyncio.Future[None] = network.loop.create_future()
 
     async def send(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
         if self._closed.done():
             raise ConnectionAbortedError("the link was closed")
         asking = asyncio.ensure_future(
-            self._network.ask(*self._ends, request.api_key, version, request, timeout_ms / 1_000)
+            self._network.ask_on(
+                self._sender,
+                self._connection,
+                request.api_key,
+                version,
+                request,
+                timeout_ms / 1_000,
+            )
         )
         await asyncio.wait([asking, self._closed], return_when=asyncio.FIRST_COMPLETED)
         if not asking.done():
@@ -245,7 +260,7 @@ class Link:
         return response
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
-        return await self.send(17, request, timeout_ms)
+        return await self.send(FOLLOWER_FETCH_VERSION, request, timeout_ms)
 
     def close(self) -> None:
         if not self._closed.done():

@@ -3,9 +3,12 @@
 Now and then it is replaced by one with a new id, which the partition does not know. It sends its
 first batches in one of two ways:
 
-- On one connection, as librdkafka does. None may overtake another.
-- Each by itself, as Java's producer does while the leader changes. A leader cannot miss a batch
-  that it has never seen, so one may be overtaken. It must then be refused, and not be in the log.
+- On one connection, as librdkafka does.
+- Each by itself, as Java's producer does while the leader changes. It repeats a batch only once all
+  earlier ones are acknowledged.
+
+No batch may overtake another, and none may get OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka
+would renumber its batches.
 
 An impatient producer also repeats batches while their first copies are not replicated yet.
 """
@@ -16,9 +19,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from broker.replica.producer_state import REMEMBERED_BATCHES_MAX, ProducerEpoch
-from klamm.common.errors import ErrorCode
 from klamm.storage.records import NewRecord
-from tests.sim.brokers.client import AGAIN_S, Client, RefusedError
+from tests.sim.brokers.client import Client
 
 if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld
@@ -33,8 +35,6 @@ KEY_BYTES = 0, 0, 300
 """A disk that is nearly full refuses a large batch, and takes a small one."""
 PATIENCE_S_MAX = 0.004
 """How long an impatient producer waits for its first attempt. Replication takes about as long."""
-
-OUT_OF_ORDER = ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
 class Producer(Client):
@@ -70,34 +70,34 @@ class Producer(Client):
             if is_new and rng.random() < ON_ONE_CONNECTION:
                 await self._send_in_order(batches)
             else:
-                await asyncio.gather(*(self._send(*batch, is_new) for batch in batches.items()))
+                await self._send_apart(batches)
             start = end
             await asyncio.sleep(rng.uniform(0, PAUSE_S_MAX))
         self.is_done = True
 
-    async def _send(self, number: int, records: Sequence[NewRecord], is_new: bool) -> None:
-        """Send a batch until it is acknowledged. That of a new producer is given up if it is out of
-        order after a later one was acknowledged."""
+    async def _send_apart(self, batches: dict[int, list[NewRecord]]) -> None:
+        first_attempts = [
+            self.try_append(
+                self.index,
+                self._topic,
+                self.produce_request(
+                    self.index, self._topic, records, self._producer, number - self._first
+                ),
+            )
+            for number, records in batches.items()
+        ]
+        offsets: list[int | None] = [None] * len(batches)
+        patience_s = self.world.rng.uniform(0, PATIENCE_S_MAX) if self.is_impatient else None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(patience_s):
+                offsets = await asyncio.gather(*first_attempts)
+        for (number, records), offset in zip(batches.items(), offsets, strict=True):
+            self.acked[number] = await self._repeat(number, records) if offset is None else offset
+
+    async def _repeat(self, number: int, records: Sequence[NewRecord]) -> int:
+        """Send a batch until it is acknowledged."""
         sequence = number - self._first
-        if self.is_impatient:
-            with suppress(TimeoutError, RefusedError):
-                async with asyncio.timeout(self.world.rng.uniform(0, PATIENCE_S_MAX)):
-                    await self.append(self.index, self._topic, records, self._producer, sequence)
-        while True:
-            is_overtaken = is_new and any(later > number for later in self.acked)
-            try:
-                offset = await self.append(
-                    self.index, self._topic, records, self._producer, sequence
-                )
-            except RefusedError as error:
-                if error.code is not OUT_OF_ORDER:
-                    raise
-                if is_overtaken:
-                    return
-                await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))
-            else:
-                self.acked[number] = offset
-                return
+        return await self.append(self.index, self._topic, records, self._producer, sequence)
 
     async def _send_in_order(self, batches: dict[int, list[NewRecord]]) -> None:
         requests = [

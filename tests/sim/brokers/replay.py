@@ -14,6 +14,7 @@ from tests.sim.brokers import (
     aftermaths,
     clones,
     copies,
+    directed_late,
     directed_replication,
     directed_transactions,
     fault_profiles,
@@ -98,6 +99,10 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "unclean election": (directed_replication.UncleanElection, FaultProfile),
     "lost coordinator": (directed_transactions.LostCoordinator, FaultProfile),
     "compacted transaction": (directed_transactions.CompactedTransaction, FaultProfile),
+    "late EndTxn": (directed_late.LateEndTxn, FaultProfile),
+    "late offset commit": (directed_late.LateOffsetCommit, FaultProfile),
+    "unaware coordinator": (directed_late.UnawareCoordinator, FaultProfile),
+    "woken broker": (directed_late.WokenBroker, FaultProfile),
     "old coordinators": (copies.Copies, fault_profiles.OldCoordinators),
 }
 """For each profile, the scenario and the faults."""

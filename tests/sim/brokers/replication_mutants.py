@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from broker.api import list_offsets, produce, stale_leader
-from broker.replica import follower, leader, producer_state, refused_batches
+from broker.replica import follower, leader, producer_state
 from broker.replica.context import AppendInfo, PartitionFetchParams, PartitionFetchResult
 from broker.replica.follower import FollowerState
 from broker.replica.leader import AdvanceHighWatermark, LeaderState, Step
@@ -278,9 +278,9 @@ MUTANTS = (
         LEADERS,
     ),
     Mutant(
-        "refused batch is overtaken",
-        "a new producer's second batch is appended after its first was refused",
-        _patch(refused_batches, "must_wait", lambda refusal, batch, now_ms: False),
+        "first batch is overtaken",
+        "a partition accepts any sequence number from a producer that it does not know",
+        _patch(producer_state, "skips_sequences", lambda producers, batch: False),
         "overtaken batch",
     ),
     Mutant(

@@ -1,4 +1,4 @@
-"""Small stories with transactions of version 2, in which `stragglers` holds back one message.
+"""Small stories with transactions, in which `stragglers` holds back one message.
 
 Each story copies records to `out`, and commits the group's offset of `in` in the same transaction.
 At its end, consumers must get exactly the committed copies, and the group its last offset. The
@@ -59,37 +59,49 @@ def _of_rows(response: Any) -> Iterable[int]:
 class Copier(Transactional):
     """A transactional producer, which may also be a member of the group."""
 
-    def __init__(self, world: BrokersWorld, coordinator_partition: int) -> None:
+    def __init__(self, world: BrokersWorld, coordinator_partition: int, version: int = 2) -> None:
         super().__init__(world)
-        self._name = _name_in(coordinator_partition, "copier")
+        self._version = version
+        """The transaction version."""
+        self.name = _name_in(coordinator_partition, "copier")
         self._sequence = 0
         self._member_id = ""
         self._generation = -1
 
     async def start(self) -> None:
-        self._producer = await self.begin(self._name, TIMEOUT_MS)
+        self.producer = await self.begin(self.name, TIMEOUT_MS)
 
     async def write(self, value: bytes) -> None:
         sequence = self._sequence
         self._sequence += 1
         records = [NewRecord(value, key=value)]
-        await self.append(0, OUT, records, self._producer, sequence, self._name, 12)
+        if self._version < 2:
+            await self.add_partitions(self.name, self.producer, OUT, [0])
+        version = 11 if self._version < 2 else 12
+        await self.append(0, OUT, records, self.producer, sequence, self.name, version)
 
     async def commit_offset(self, offset: int) -> None:
+        if self._version < 2:
+            await self.add_offsets(self.name, self.producer, GROUP)
         row = TxnOffsetCommitRequestPartition(partition_index=0, committed_offset=offset)
         request = TxnOffsetCommitRequest(
-            transactional_id=self._name,
+            transactional_id=self.name,
             group_id=GROUP,
-            producer_id=self._producer.producer_id,
-            producer_epoch=self._producer.epoch,
+            producer_id=self.producer.producer_id,
+            producer_epoch=self.producer.epoch,
             generation_id=self._generation,
             member_id=self._member_id,
             topics=[TxnOffsetCommitRequestTopic(name=IN, partitions=[row])],
         )
-        await self.coordinate(OFFSETS_TOPIC, GROUP, ApiKey.TXN_OFFSET_COMMIT, 5, request, _of_rows)
+        key = ApiKey.TXN_OFFSET_COMMIT
+        version = 3 if self._version < 2 else 5
+        await self.coordinate(OFFSETS_TOPIC, GROUP, key, version, request, _of_rows)
 
     async def finish(self, is_commit: bool) -> None:
-        self._producer = await self.end(self._name, self._producer, is_commit=is_commit, version=5)
+        if self._version < 2:
+            await self.end(self.name, self.producer, is_commit=is_commit)
+            return
+        self.producer = await self.end(self.name, self.producer, is_commit=is_commit, version=5)
         self._sequence = 0
 
     async def stable_offset(self) -> int:
@@ -129,11 +141,14 @@ class Copier(Transactional):
 class Story(Scenario):
     """Its steps are the same in each run."""
 
+    version = 2
+    """The first producer's transaction version."""
+
     def __init__(self, world: BrokersWorld, before_step: Callable[[], Awaitable[None]]) -> None:
         """`before_step` is also awaited after the last step."""
         super().__init__(world)
         world.network.is_slow = False
-        self.first = Copier(world, 0)
+        self.first = Copier(world, 0, self.version)
         self.second = Copier(world, 1)
         self._before_step = before_step
 
@@ -225,6 +240,12 @@ class AbortThenCommit(CommitThenAbort):
     commits_first = False
 
 
+class OlderCommitThenAbort(CommitThenAbort):
+    """The same with a producer whose transactions all have the same epoch."""
+
+    version = 0
+
+
 class Pool(Story):
     """An application takes another producer for each transaction."""
 
@@ -310,6 +331,7 @@ class Zombie(Story):
 STORIES: dict[str, type[Story]] = {
     "commit then abort": CommitThenAbort,
     "abort then commit": AbortThenCommit,
+    "commit then abort before version 2": OlderCommitThenAbort,
     "pool": Pool,
     "takeover": Takeover,
     "created again": CreatedAgain,

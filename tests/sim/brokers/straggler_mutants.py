@@ -10,6 +10,7 @@ from broker.api.group_offsets import check_commit
 from broker.groups.pending_offsets import PendingOffsets
 from broker.replica import producer_state
 from broker.transactions import markers
+from broker.transactions.marker_log import MarkerAppender
 from klamm.common.errors import ErrorCode
 from tests.sim.offsets.mutants import in_order_of_markers
 from tests.sim.planting import Mutant, Patch
@@ -29,6 +30,10 @@ def _check_once() -> list[Patch]:
     return [(transactions, "check_commit", check)]
 
 
+def _in_any_order() -> list[Patch]:
+    return [(MarkerAppender, "_is_latest", lambda self, request: True)]
+
+
 def _any_epoch(
     producers: producer_state.Producers, batch: producer_state.IncomingBatch, **more: Any
 ) -> Any:
@@ -44,8 +49,14 @@ MUTANTS = (
     Mutant(
         "late marker commits",
         "a marker that was given up commits the producer's next transaction (KIP-1228)",
-        _patch(markers, "VERSION", 1),
+        lambda: [(markers, "VERSION", 1), *_in_any_order()],
         "commit then abort",
+    ),
+    Mutant(
+        "late marker of an older producer commits",
+        "before transaction version 2, a marker that was given up ends the next transaction",
+        _in_any_order,
+        "commit then abort before version 2",
     ),
     Mutant(
         "slow marker sets an offset back",

@@ -19,6 +19,7 @@ import struct
 import sys
 from typing import Literal, NamedTuple, get_args
 
+from broker.api.transactions import BATCHED_VERSION
 from broker.listener.dispatch import Client
 from klamm.common.errors import KlammError
 from klamm.protocol.api import ApiKey
@@ -33,7 +34,7 @@ ALMOST_TOO_LATE_S = 0.9 * int(SETTINGS["replica_socket_timeout_ms"]) / 1_000
 
 CLIENTS_FETCH_VERSION = 11
 OF_TRANSACTIONS = ApiKey.ADD_PARTITIONS_TO_TXN, ApiKey.WRITE_TXN_MARKERS
-"""In these stories, only brokers send them. Followers fetch in a later version than clients."""
+"""Brokers send them, and fetch, in later versions than clients do."""
 
 Leg = Literal["request", "response"]
 
@@ -80,7 +81,8 @@ class Run:
         """Note a request. Returns whether it, or its response, is the one to hold back."""
         key, version = struct.unpack_from(">hh", frame)
         is_of_follower = key == ApiKey.FETCH and version > CLIENTS_FETCH_VERSION
-        if self.step < 0 or not (is_of_follower or key in OF_TRANSACTIONS):
+        is_of_producer = key == ApiKey.ADD_PARTITIONS_TO_TXN and version < BATCHED_VERSION
+        if self.step < 0 or is_of_producer or not (is_of_follower or key in OF_TRANSACTIONS):
             return None
         self.requests.append(Request(len(self.requests), ApiKey(key), self.step))
         is_held = self._case is not None and self._case.request == self.requests[-1]

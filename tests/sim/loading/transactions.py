@@ -7,6 +7,7 @@ from itertools import count
 from typing import Any
 
 from broker.advanced_clock import AdvancedClock
+from broker.moments import next_moment
 from broker.replica.producer_state import EPOCH_MAX, TRANSACTION_V2, Marker, ProducerEpoch
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC, TransactionCoordinator
 from broker.transactions.state import COMPLETE
@@ -93,8 +94,9 @@ class TransactionsWorld(World):
     async def _end(self) -> None:
         name, producer = self._some_producer()
         is_commit = self.random.random() < 0.6
+        version = self._some_version()
         await self.send(
-            self._coordinator.end_transaction(name, producer, is_commit, self._some_version())
+            self._coordinator.end_transaction(name, producer, is_commit, version, next_moment())
         )
 
     async def _deliver_markers(self) -> None:

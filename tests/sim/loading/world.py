@@ -8,6 +8,7 @@ from random import Random
 from typing import Any, ClassVar
 from unittest import mock
 
+from broker.coordination.late_requests import LateRequestError
 from klamm.common.errors import ApiError
 from klamm.common.ids import Offset
 from klamm.storage.log import Log
@@ -143,7 +144,7 @@ class World(ABC):
         """Start a request. It may have to wait, and it may be rejected."""
 
         async def run() -> None:
-            with suppress(ApiError):
+            with suppress(ApiError, LateRequestError):
                 await request
 
         self._requests.append(asyncio.create_task(run()))

@@ -1,4 +1,4 @@
-"""A coordinator sends final errors and stable offsets only once it is sure that it still leads."""
+"""A coordinator sends final errors and offsets only once it is sure that it still leads."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -11,7 +11,7 @@ import pytest
 from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.groups.coordinator import OFFSETS_TOPIC
-from broker.replica import manager
+from broker.replica import leader_proofs
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions import transaction_partition
@@ -185,8 +185,8 @@ def records_written(one: OneBroker) -> int:
     return sum(replica_of(one, topic).log.end_offset for topic in INTERNAL_TOPICS)
 
 
-async def follow(one: OneBroker, topic: str) -> None:
-    """The follower reports that it has the whole log."""
+def follower_fetch(one: OneBroker, topic: str) -> Any:
+    """The request with which the follower reports that it has the whole log."""
     replica = replica_of(one, topic)
     row = {
         "fetch_offset": replica.log.end_offset,
@@ -194,7 +194,11 @@ async def follow(one: OneBroker, topic: str) -> None:
         "last_fetched_epoch": replica.leader_epoch,
     }
     fields = {"replica_id": FOLLOWER, "topics": [{"topic": topic, "partitions": [row]}]}
-    await ask(one, ApiKey.FETCH, message(ApiKey.FETCH, fields), 12)
+    return message(ApiKey.FETCH, fields)
+
+
+async def follow(one: OneBroker, topic: str) -> None:
+    await ask(one, ApiKey.FETCH, follower_fetch(one, topic), 12)
 
 
 async def errors(one: OneBroker, refusal: Refusal) -> set[ErrorCode]:
@@ -330,13 +334,10 @@ async def test_confirmations_leave_no_trace_in_the_next_coordinator(one: OneBrok
     assert [state.transactional_id for state in listed.transaction_states] == [steps.ID]
 
 
-STABLE_OFFSETS = (
-    Refusal(ApiKey.OFFSET_FETCH, ErrorCode.NONE, {"group_id": "g", "require_stable": True}, 7),
-    Refusal(
-        ApiKey.OFFSET_FETCH,
-        ErrorCode.NONE,
-        {"groups": [{"group_id": "g"}], "require_stable": True},
-    ),
+READS = (
+    Refusal(ApiKey.OFFSET_FETCH, ErrorCode.NONE, {"group_id": "g"}, 7),
+    Refusal(ApiKey.OFFSET_FETCH, ErrorCode.NONE, {"groups": [{"group_id": "g"}]}),
+    Refusal(ApiKey.OFFSET_DELETE, ErrorCode.NONE, {"group_id": "g"}),
 )
 
 
@@ -362,46 +363,46 @@ def shrink_isr_below_minimum(one: OneBroker, name: str = OFFSETS_TOPIC) -> None:
     one.metadata.write(PartitionChangeRecord(topic_id=topic.topic_id, changes=(change,)))
 
 
-@pytest.mark.parametrize("fetch", STABLE_OFFSETS, ids=["version 7", "latest version"])
-async def test_only_a_coordinator_that_still_leads_returns_stable_offsets(
-    one: OneBroker, session: FakeSession, fetch: Refusal
+@pytest.mark.parametrize("read", READS, ids=str)
+async def test_only_a_coordinator_that_still_leads_reports_offsets(
+    one: OneBroker, session: FakeSession, read: Refusal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(leader_proofs, "FOLLOWERS_FIRST_S", DEADLINE_S)
     change_partitions(one, leader=ME)
     before = records_written(one)
-    asking = await until_waiting(one, fetch)
-    await follow(one, OFFSETS_TOPIC)
+    follower = await RawClient.connect(one.listeners.ports["PLAINTEXT"])
+    asking = asyncio.create_task(errors(one, read))
+    await follower.ask(ApiKey.FETCH, 12, follower_fetch(one, OFFSETS_TOPIC))
+    assert not asking.done(), "that fetch may have been sent before the request"
+    await follower.ask(ApiKey.FETCH, 12, follower_fetch(one, OFFSETS_TOPIC))
     assert await asking == set()
-    assert records_written(one) == before + 1
+    assert records_written(one) == before, "a monitor would make the brokers write continually"
 
-    asking = await until_waiting(one, fetch)
+    asking = asyncio.create_task(errors(one, read))
+    await asyncio.sleep(0)  # It runs until it has to wait.
     change_partitions(one, leader=FOLLOWER)
     assert await asking == {ErrorCode.NOT_COORDINATOR}
     assert session.lease_requests == 0
 
 
 async def test_offsets_that_need_no_confirmation(one: OneBroker, session: FakeSession) -> None:
-    stable = STABLE_OFFSETS[0]
-    before = records_written(one)
-    assert await errors(one, stable) == set(), "the partition has one replica"
+    assert await errors(one, READS[0]) == set(), "the partition has one replica"
     change_partitions(one, leader=ME)
-    assert await errors(one, replace(stable, fields={"group_id": "g"})) == set()
     session.has_lease = True
-    assert await errors(one, stable) == set()
-    assert records_written(one) == before
+    assert await errors(one, READS[0]) == set()
     assert session.lease_requests == 0
 
 
-@pytest.mark.parametrize("fetch", STABLE_OFFSETS, ids=["version 7", "latest version"])
-async def test_a_coordinator_that_cannot_commit_asks_for_a_lease(
-    one: OneBroker, session: FakeSession, fetch: Refusal, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("read", READS, ids=str)
+async def test_a_coordinator_without_followers_asks_for_a_lease(
+    one: OneBroker, session: FakeSession, read: Refusal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shrink_isr_below_minimum(one)
-    monkeypatch.setattr(manager, "LEASE_MS", 1)
-    assert await errors(one, fetch) == {ErrorCode.COORDINATOR_NOT_AVAILABLE}
+    with monkeypatch.context() as patch:
+        patch.setattr(leader_proofs, "WAIT_S_MAX", 0.001)
+        assert await errors(one, read) == {ErrorCode.COORDINATOR_NOT_AVAILABLE}
 
-    monkeypatch.setattr(manager, "LEASE_MS", 3_600_000)
-    session.lease_requests = 0
-    asking = asyncio.create_task(errors(one, fetch))
+    asking = asyncio.create_task(errors(one, read))
     await wait_until(lambda: session.lease_requests > 0)
     session.has_lease = True
     one.replicas.on_lease()
@@ -411,8 +412,9 @@ async def test_a_coordinator_that_cannot_commit_asks_for_a_lease(
 async def test_a_request_for_many_groups_waits_for_only_one_failed_confirmation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(manager, "LEASE_MS", 1)
-    one = OneBroker(tmp_path, offsets_topic_num_partitions="6", offsets_commit_timeout_ms="50")
+    monkeypatch.setattr(leader_proofs, "FOLLOWERS_FIRST_S", 0)
+    monkeypatch.setattr(leader_proofs, "WAIT_S_MAX", leader_proofs.CHECK_S)
+    one = OneBroker(tmp_path, offsets_topic_num_partitions="6")
     async with one.serving():
         await ask(one, ApiKey.FIND_COORDINATOR, message(ApiKey.FIND_COORDINATOR, {"key": "g"}), 1)
         await wait_until(lambda: len(one.groups.partitions.loaded()) == 6)

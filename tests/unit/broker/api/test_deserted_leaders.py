@@ -1,12 +1,14 @@
 """A leader without contact to the controllers or its followers: another broker may lead by now."""
 
 import asyncio
+from collections.abc import Awaitable
 from pathlib import Path
 
 import pytest
 
 from broker.api import fetch
 from broker.api.context import RespondAndClose
+from broker.replica import leader_proofs
 from broker.replica.partition import FOLLOWER_CONNECTED_MS
 from klamm.common.errors import ErrorCode
 from klamm.protocol.api import ApiKey
@@ -18,7 +20,7 @@ from klamm.protocol.messages.fetch import (
     PartitionData,
 )
 from klamm.protocol.messages.produce import ProduceResponse
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.produce_and_fetch import (
     fetch_from,
     fetched_row,
@@ -143,8 +145,9 @@ async def woken(cut_off: Replicas) -> Replicas:
 
 @pytest.mark.parametrize("is_fenced", [False, True])
 async def test_a_leader_without_a_lease_does_not_reset_a_consumer(
-    woken: Replicas, is_fenced: bool
+    woken: Replicas, is_fenced: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(leader_proofs, "WAIT_S_MAX", 0.01)
     woken.session.fenced = is_fenced
     woken.session.in_session = not is_fenced
     ahead = fetched_row(await fetch_from(woken, 1, wait_ms=1))
@@ -156,8 +159,8 @@ async def test_a_leader_without_a_lease_does_not_reset_a_consumer(
 async def test_a_wrong_offset_is_reset_as_soon_as_the_lease_arrives(
     woken: Replicas, min_bytes: int
 ) -> None:
-    waiting = fetch_from(woken, 1, min_bytes=min_bytes)
-    assert not waiting.done()
+    waiting = asyncio.create_task(fetch_from(woken, 1, min_bytes=min_bytes))
+    await wait_until(lambda: woken.session.lease_requests)
     woken.session.has_lease = True
     woken.manager.on_lease()
     async with asyncio.timeout(DEADLINE_S):
@@ -176,19 +179,16 @@ async def test_records_of_other_partitions_do_not_end_the_wait_for_a_lease(woken
     ]
     topic = FetchTopic(topic=TOPIC, topic_id=TOPIC_ID, partitions=partitions)
     both = FetchRequest(max_wait_ms=60_000, min_bytes=1, max_bytes=2_000, topics=[topic])
-    waiting = fetch.handle(woken.services, context(ApiKey.FETCH, 17), both)
-    assert isinstance(waiting, asyncio.Future)
+    handling = fetch.handle(woken.services, context(ApiKey.FETCH, 17), both)
+    assert isinstance(handling, Awaitable)
+    waiting = asyncio.ensure_future(handling)
+    await wait_until(lambda: woken.session.lease_requests)
     woken.session.has_lease = True
     woken.manager.on_lease()
     async with asyncio.timeout(DEADLINE_S):
         ahead, valid = (await waiting).responses[0].partitions
     assert ahead.error_code == ErrorCode.OFFSET_OUT_OF_RANGE
     assert valid.records
-
-
-async def test_a_wrong_offset_is_reset_without_a_quorum(woken: Replicas) -> None:
-    woken.session.in_session = False
-    assert fetched_row(fetch_from(woken, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
 async def test_other_fetches_need_no_lease(woken: Replicas) -> None:

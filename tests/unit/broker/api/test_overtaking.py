@@ -1,102 +1,111 @@
-"""Produce: the second batch of a new idempotent producer does not overtake a refused first one."""
+"""Produce: an idempotent producer's batch does not overtake an earlier one."""
 
-from collections.abc import Callable
 from pathlib import Path
-from uuid import UUID
+from random import Random
 
 import pytest
 
-from broker.replica.follower import PartitionResponse
-from broker.replica.refused_batches import GIVE_UP_AFTER_MS
+from broker.api.context import ConnectionState
+from broker.replica import sequence_gaps
+from broker.replica.producer_state import SEQUENCE_MAX
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import Epoch, Offset, TopicId
-from klamm.storage.record_batch import assign_offsets
 from tests.unit.broker.api.produce_and_fetch import request, row, send
-from tests.unit.broker.api.worlds import (
-    ME,
-    THREE,
-    TOPIC_ID,
-    TWO,
-    Replicas,
-    batch,
-    partition_image,
-)
+from tests.unit.broker.api.worlds import ME, Replicas, batch, partition_image
 
-WAIT = ErrorCode.NOT_ENOUGH_REPLICAS
+OK = ErrorCode.NONE
+AGAIN = ErrorCode.NOT_ENOUGH_REPLICAS
+OUT_OF_ORDER = ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def records(sequence: int) -> memoryview:
-    return batch(b"a", producer_id=7, producer_epoch=0, base_sequence=sequence)
+def produce(
+    replicas: Replicas,
+    sequence: int,
+    connection: ConnectionState | None = None,
+    *,
+    producer_id: int = 7,
+    epoch: int = 0,
+) -> ErrorCode:
+    records = batch(b"a", producer_id=producer_id, producer_epoch=epoch, base_sequence=sequence)
+    return ErrorCode(row(send(replicas, request(records), connection=connection)).error_code)
 
 
-def produce(replicas: Replicas, sequence: int, version: int = 11) -> ErrorCode:
-    sent = request(records(sequence))
-    sent.topic_data[0].topic_id = TOPIC_ID if version >= 13 else UUID(int=0)
-    return ErrorCode(row(send(replicas, sent, version)).error_code)
+def lead(replicas: Replicas, epoch: int = 1, *, has_enough_replicas: bool = True) -> None:
+    image = partition_image(leader_epoch=epoch, partition_epoch=epoch, isr=(ME,))
+    replicas.publish(image, configs={"min.insync.replicas": "1" if has_enough_replicas else "2"})
 
 
-def lead(replicas: Replicas, topic_id: TopicId = TOPIC_ID) -> None:
-    """Lead alone, and append a record of another producer."""
-    image = partition_image(leader_epoch=2, partition_epoch=2, isr=(ME,))
-    replicas.publish(image, topic_id=topic_id, configs={})
-    assert row(send(replicas, request(batch(b"other")))).error_code == ErrorCode.NONE
+def new_connection() -> ConnectionState:
+    return ConnectionState(trusts_max_timestamp=True)
 
 
-def follow(replicas: Replicas) -> None:
-    replicas.publish(partition_image(leader=TWO))
-
-
-def be_no_replica(replicas: Replicas) -> None:
-    replicas.publish(partition_image(leader=TWO, replicas=(TWO, THREE)))
-
-
-def lack_replicas(replicas: Replicas) -> None:
-    replicas.publish(partition_image(isr=(ME,)), configs={"min.insync.replicas": "2"})
+@pytest.fixture
+async def replicas(tmp_path: Path) -> Replicas:
+    made = Replicas(tmp_path)
+    lead(made)
+    return made
 
 
 @pytest.mark.parametrize(
-    ("cause", "version", "code"),
+    ("sequences", "codes"),
     [
-        (follow, 11, ErrorCode.NOT_LEADER_OR_FOLLOWER),
-        (be_no_replica, 11, ErrorCode.NOT_LEADER_OR_FOLLOWER),
-        (lack_replicas, 11, ErrorCode.NOT_ENOUGH_REPLICAS),
-        (lambda _: None, 11, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
-        (lambda _: None, 13, ErrorCode.UNKNOWN_TOPIC_ID),
+        pytest.param([1, 0, 1], [AGAIN, OK, OK], id="the first batch went elsewhere"),
+        pytest.param([0, 2, 1, 2], [OK, AGAIN, OK, OK], id="a later batch went elsewhere"),
+        pytest.param([5, 5, 6], [AGAIN, OK, OK], id="a forgotten producer"),
+        pytest.param([5, 6, 7, 5, 6, 7], [*[AGAIN] * 3, *[OK] * 3], id="with three in flight"),
+        pytest.param([6, 5, 6, 5], [AGAIN, AGAIN, AGAIN, OK], id="and its earlier batch is late"),
+        pytest.param([5, 6, 7, 7], [AGAIN, AGAIN, AGAIN, OK], id="and it gives up two batches"),
+        pytest.param([0, 2, 2], [OK, AGAIN, OUT_OF_ORDER], id="a gap that stays"),
+        pytest.param([SEQUENCE_MAX, SEQUENCE_MAX, 1, 0, 1], [AGAIN, OK, AGAIN, OK, OK], id="wrap"),
+        pytest.param([*range(7), 0], [*[OK] * 7, OUT_OF_ORDER], id="an old batch is no gap"),
     ],
 )
-async def test_the_second_batch_waits_for_the_first(
-    tmp_path: Path, cause: Callable[[Replicas], None], version: int, code: ErrorCode
+async def test_a_batch_after_a_gap_has_to_be_resent(
+    replicas: Replicas, sequences: list[int], codes: list[ErrorCode]
 ) -> None:
-    replicas = Replicas(tmp_path)
-    cause(replicas)
-    assert produce(replicas, 0, version) == code
-    lead(replicas)
-    found = [produce(replicas, sequence, version) for sequence in (1, 0, 1)]
-    assert found == [WAIT, ErrorCode.NONE, ErrorCode.NONE]
+    assert [produce(replicas, sequence) for sequence in sequences] == codes
 
 
-async def test_a_producer_that_gives_up_the_first_batch_can_go_on(tmp_path: Path) -> None:
-    replicas = Replicas(tmp_path)
-    follow(replicas)
-    produce(replicas, 0)
-    lead(replicas)
-    assert produce(replicas, 1) == WAIT
-    replicas.clock.now_ms += GIVE_UP_AFTER_MS
-    assert produce(replicas, 1) == ErrorCode.NONE
+async def test_a_new_epoch_begins_with_sequence_number_0(replicas: Replicas) -> None:
+    assert produce(replicas, 0) is OK
+    codes = [produce(replicas, sequence, epoch=1) for sequence in (1, 1, 0, 1)]
+    assert codes == [AGAIN, OUT_OF_ORDER, OK, OK]
 
 
-async def test_the_refusal_ends_when_the_batch_is_replicated(tmp_path: Path) -> None:
-    """So the producer does not wait when it is unknown again, as in a topic that is created
-    again."""
-    replicas = Replicas(tmp_path)
-    follow(replicas)
-    produce(replicas, 0)
-    follower = replicas.partition()
-    fetched = records(0)
-    position = follower.fetch_position()
-    assert position is not None
-    assign_offsets(fetched, Offset(0), Epoch(1))
-    response = PartitionResponse(position=position, has_records=True, high_watermark=Offset(1))
-    assert follower.on_fetch_response(response, fetched) is ErrorCode.NONE
-    lead(replicas, TopicId(UUID(int=5)))
-    assert produce(replicas, 1) == ErrorCode.NONE
+async def test_a_refusal_by_an_earlier_leadership_proves_nothing(replicas: Replicas) -> None:
+    assert produce(replicas, 1) is AGAIN
+    lead(replicas, epoch=3)
+    assert [produce(replicas, sequence) for sequence in (1, 0, 1)] == [AGAIN, OK, OK]
+
+
+async def test_a_copy_on_an_abandoned_connection_is_no_resend(replicas: Replicas) -> None:
+    abandoned = new_connection()
+    current = new_connection()
+    codes = [produce(replicas, 1, connection) for connection in (current, abandoned, abandoned)]
+    assert codes == [AGAIN] * 3
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_no_gap_shows_while_too_few_replicas_come_and_go(
+    replicas: Replicas, seed: int
+) -> None:
+    """librdkafka would renumber its batches after OUT_OF_ORDER_SEQUENCE_NUMBER."""
+    rng = Random(seed)
+    connection = new_connection()
+    acknowledged = 0
+    while acknowledged < 12:
+        for sequence in range(acknowledged, acknowledged + rng.randint(1, 5)):
+            lead(replicas, has_enough_replicas=rng.random() < 0.5)
+            code = produce(replicas, sequence, connection)
+            assert code is AGAIN or (code, sequence) == (OK, acknowledged)
+            acknowledged += code is OK
+    assert replicas.partition().log.end_offset == acknowledged
+
+
+async def test_a_forgotten_refusal_costs_another_retry(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sequence_gaps, "PRODUCERS_MAX", 3)
+    for producer_id in range(4):
+        assert produce(replicas, 5, producer_id=producer_id) is AGAIN
+    assert len(replicas.manager.sequence_gaps) == 3
+    assert [produce(replicas, 5, producer_id=0) for _ in range(2)] == [AGAIN, OK]

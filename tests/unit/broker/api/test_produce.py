@@ -128,7 +128,7 @@ async def test_a_retry_returns_the_first_offset(replicas: Replicas) -> None:
     await follow_until(replicas, THREE, 2)
     assert row(await retried).base_offset == 0
     late = batch(b"z", producer_id=5, producer_epoch=0, base_sequence=7)
-    assert row(send(replicas, request(late, acks=1))).error_code == 45
+    assert [row(send(replicas, request(late, acks=1))).error_code for _ in range(2)] == [19, 45]
     old = batch(b"z", producer_id=5, producer_epoch=2, base_sequence=0)
     assert row(send(replicas, request(old, acks=1))).error_code == 0
     fenced = batch(b"z", producer_id=5, producer_epoch=1, base_sequence=1)
@@ -369,32 +369,14 @@ async def test_topics_can_be_named_by_id(replicas: Replicas) -> None:
     assert unknown.error_code == ErrorCode.UNKNOWN_TOPIC_ID
 
 
-async def test_a_partition_that_never_had_a_record_takes_only_sequence_0(
-    replicas: Replicas,
-) -> None:
-    """Otherwise a first batch that was refused could never be appended after the second."""
-
-    async def code(producer_id: int, sequence: int) -> int:
-        sent = batch(b"a", producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
-        return (await answer_to(replicas, sent)).error_code
-
-    assert await code(7, 1) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-    assert [await code(7, 0), await code(7, 1)] == [ErrorCode.NONE, ErrorCode.NONE]
-    assert await code(8, 5) == ErrorCode.NONE, "its state may have expired"
-
-
 async def test_a_producer_continues_its_sequence_in_a_topic_that_is_created_again(
     replicas: Replicas,
 ) -> None:
     """As after `kafka.reset`. OUT_OF_ORDER_SEQUENCE_NUMBER would be fatal for librdkafka."""
-    replicas.image = replace(replicas.image, next_producer_id=1_000)
     replicas.publish(partition_image(), topic_id=TopicId(UUID(int=5)))
-    old, new = (
-        batch(b"a", producer_id=producer_id, producer_epoch=0, base_sequence=1)
-        for producer_id in (999, 1_000)
-    )
-    assert (await answer_to(replicas, new)).error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-    assert (await answer_to(replicas, old)).error_code == ErrorCode.NONE
+    sent = batch(b"a", producer_id=999, producer_epoch=0, base_sequence=1)
+    codes = [(await answer_to(replicas, sent)).error_code for _ in range(2)]
+    assert codes == [ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.NONE]
 
 
 def test_records_for_a_recreated_topic_do_not_go_to_the_deleted_one(replicas: Replicas) -> None:

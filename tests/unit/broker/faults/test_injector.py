@@ -1,5 +1,6 @@
 """Faults of requests at one broker: what clients get, what was carried out, and what is counted."""
 
+import asyncio
 from base64 import b64decode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -194,6 +195,30 @@ async def test_later_requests_do_not_overtake_a_held_one(world: FaultyBroker) ->
     for _ in range(3):
         await client.receive()
     assert world.end_offset("t") == 3
+
+
+@pytest.mark.parametrize("cause", ["the partition", "the whole request", "another fault"])
+@pytest.mark.parametrize(
+    "delay",
+    [{"then": "response held"}, {"then": "response late", "delay_ms": 1, "times": None}],
+    ids=["held", "slow"],
+)
+async def test_a_response_with_an_error_is_delayed_too(
+    world: FaultyBroker, cause: str, delay: dict[str, Any]
+) -> None:
+    client = await world.client()
+    request = records(*[("t", 0)] * (2 if cause == "the whole request" else 1))
+    if cause == "the partition":
+        request.acks = 7
+    elif cause == "another fault":
+        await world.inject(api="Produce", then="NOT_ENOUGH_REPLICAS")
+    fault = await world.inject(api="Produce", **delay)
+    asking = asyncio.create_task(client.ask(ApiKey.PRODUCE, 9, request))
+    await reached(fault, hits=1)
+    if fault.fault.is_held:
+        assert not asking.done()
+        await world.service.release(fault)
+    assert rows(await asking) != {("t", 0): "NONE"}
 
 
 async def test_a_held_request_is_handled_even_if_its_client_has_gone(world: FaultyBroker) -> None:

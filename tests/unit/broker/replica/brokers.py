@@ -103,13 +103,14 @@ class LocalLink:
 
     def __init__(self, leader: Replicas) -> None:
         self._leader = leader
+        self._context = context(ApiKey.FETCH, 17)
         self._waiting: asyncio.Future[FetchResponse] | None = None
         self._closed = False
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
         if self._closed:
             raise ConnectionResetError("closed")
-        answer = fetch.handle(self._leader.services, context(ApiKey.FETCH, 17), request)
+        answer = fetch.handle(self._leader.services, self._context, request)
         if not isinstance(answer, Awaitable):
             await asyncio.sleep(0)
             return answer

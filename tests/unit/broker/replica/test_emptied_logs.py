@@ -65,7 +65,7 @@ class Broker:
     def send(self, sequence: int) -> Offset:
         """Returns the offset that the idempotent producer is told."""
         records = batch(b"v", producer_id=IDEMPOTENT, producer_epoch=0, base_sequence=sequence)
-        return self.partition.append_as_leader(records, requires_min_isr=False).base_offset
+        return self.partition.append_as_leader(records, False, is_resent=True).base_offset
 
     def send_plain(self, count: int) -> None:
         for _ in range(count):

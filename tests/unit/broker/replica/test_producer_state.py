@@ -9,6 +9,7 @@ from broker.replica.producer_state import (
     NO_PRODUCERS,
     PRODUCERS_MAX,
     PRODUCERS_MIN,
+    RECENT_MS,
     SEQUENCE_MAX,
     Duplicate,
     IncomingBatch,
@@ -108,7 +109,9 @@ def test_the_least_active_producers_are_forgotten_if_there_are_too_many() -> Non
     many = NO_PRODUCERS.update(dict.fromkeys(range(PRODUCERS_MAX), entry))
     newest = IncomingBatch(producer_id=-5, epoch=0, first_sequence=0, last_offset_delta=0)
     left = without_expired(
-        with_batch(many, newest, Offset(1), now_ms=2), now_ms=3, expiration_ms=99
+        with_batch(many, newest, Offset(1), now_ms=2),
+        now_ms=RECENT_MS + 2,
+        expiration_ms=2 * RECENT_MS,
     )
     assert len(left) == PRODUCERS_MAX
     assert -5 in left

@@ -145,9 +145,10 @@ async def test_deleted_groups_make_room_and_the_gauge_follows(
 
     monkeypatch.setattr(memory, "COUNT_PAUSE_S", 0.001)
     set_limit(one, MIB)
+    # A count during a commit would miss it, and let one more group in.
+    leftovers = await fill(lambda name: commit_offset(one, name))
     counting = asyncio.create_task(one.groups.run())
     try:
-        leftovers = await fill(lambda name: commit_offset(one, name))
         await wait_until(lambda: 0.9 * MIB < (used_bytes() or 0) <= MIB)
         await ask(one, ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=leftovers))
         async with asyncio.timeout(DEADLINE_S):

@@ -156,9 +156,14 @@ async def test_in_version_2_a_second_batch_does_not_overtake_the_first(one: OneB
     producer = await begin(one)
     codes = [
         await send(one, producer, b"x", sequence=sequence, version=ADDS_VERSION)
-        for sequence in (1, 0, 1)
+        for sequence in (1, 1, 0, 1)
     ]
-    assert codes == [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ALL, ALL]
+    assert codes == [
+        ErrorCode.NOT_ENOUGH_REPLICAS,
+        ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
+        ALL,
+        ALL,
+    ]
 
 
 def while_verifying(
