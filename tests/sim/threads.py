@@ -174,8 +174,8 @@ class _LogLock(_Lock):
 
 
 def check_may_sync() -> None:
-    """To be called before each fsync."""
-    if is_on_event_loop():
+    """To be called before each fsync. A scenario may flush a broker's log itself."""
+    if is_on_event_loop() and NODE.get().startswith("broker-"):
         _check_callers("call fsync", allowed=MAY_SYNC)
 
 
