@@ -34,6 +34,9 @@ OF_KAFKAS_SERVERS = (
 )
 """Keys with ports or directories that Klamm's nodes get in another way."""
 
+KAFKAS_DEFAULTS = {"default.replication.factor": "1"}
+"""The tests rely on these without setting them. Klamm's own defaults are safer (decision 76)."""
+
 USERS_BY_LISTENER = {"BROKER": "User:broker", "CLIENT": "User:client"}
 """Kafka's tests of ACLs name the user after the listener, with a Java class."""
 
@@ -175,6 +178,7 @@ class Nodes:
     def _translate(self, server: Server, kafkas: Mapping[str, str]) -> dict[str, str]:
         """Klamm's properties for a Kafka server's."""
         properties = {key: value for key, value in kafkas.items() if key not in OF_KAFKAS_SERVERS}
+        properties = KAFKAS_DEFAULTS | properties
         of_quorum = kafkas["controller.listener.names"].split(",")[0]
         is_broker = server.role == "broker"
         listeners = []
