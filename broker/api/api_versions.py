@@ -55,6 +55,7 @@ def handle(
     if context.api_version >= SOFTWARE_VERSION and not _has_valid_software_name(request):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
     software = f"{request.client_software_name} {request.client_software_version}"
+    context.connection.names_software = context.api_version >= SOFTWARE_VERSION
     context.connection.trusts_max_timestamp = _TRUSTED_SOFTWARE.search(software) is not None
     code = _check_target(services, request)
     if code is not ErrorCode.NONE:

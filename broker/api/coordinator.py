@@ -38,6 +38,8 @@ TOPICS = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTIONS_TOPIC}
 def handle(
     services: BrokerServices, context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse | Awaitable[FindCoordinatorResponse]:
+    if request.key_type == TRANSACTION and request.key:
+        services.transactions.connections.note(context.connection, request.key)
     topic = TOPICS.get(request.key_type)
     has_keys = request.key or request.coordinator_keys  # Without keys, no ACL was checked.
     if not has_keys or topic is None or services.image.topics.named(topic) is not None:

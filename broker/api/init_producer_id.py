@@ -52,6 +52,7 @@ async def _init_transactional(
     expected = ProducerEpoch(request.producer_id, request.producer_epoch)
     if not transactional_id or (expected != NO_PRODUCER and -1 in expected):
         return _error_response(ErrorCode.INVALID_REQUEST)
+    services.transactions.connections.note(context.connection, transactional_id)
     try:
         producer = await services.transactions.coordinator.init_producer_id(
             transactional_id,

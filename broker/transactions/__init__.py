@@ -4,6 +4,7 @@
     transaction_records    the __transaction_state records that store this state (no I/O)
     transaction_partition  the transactional ids of one partition, see broker/coordination
     coordinator            the transaction coordinator: requests, timeouts and expiry
+    producer_connections   closes old connections when a coordinator takes over (no I/O)
     markers                sends commit and abort markers to the partition leaders
     marker_log             appends those markers to a leader's log
     verification           asks a coordinator whether a partition belongs to a transaction (KIP-890)

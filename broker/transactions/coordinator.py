@@ -24,6 +24,7 @@ from broker.replica.producer_state import TRANSACTION_V2, ProducerEpoch
 from broker.replica.roles import TopicsDelta
 from broker.transactions import state
 from broker.transactions.markers import MarkerSender
+from broker.transactions.producer_connections import ProducerConnections
 from broker.transactions.state import Transaction, TransactionStatus
 from broker.transactions.transaction_partition import TransactionEntry, TransactionPartition
 from klamm.common.errors import ApiError, ErrorCode, KlammError
@@ -74,10 +75,13 @@ class TransactionCoordinator:
         self._producer_ids = producer_ids
         self._markers = markers
         self._time_slices = TimeSlices()
+        self.connections = ProducerConnections()
         self.partitions = LedPartitions(
             TRANSACTIONS_TOPIC,
             replicas,
-            lambda partition: TransactionPartition(partition, replicas.purgatory, clock, markers),
+            lambda partition: TransactionPartition(
+                partition, replicas.purgatory, clock, markers, self.connections
+            ),
         )
         self.memory = CoordinatorMemory("transaction", self._sizes, config.dynamic)
 

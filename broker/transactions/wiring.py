@@ -38,6 +38,7 @@ class Transactions:
             Peers(config, image, connect or tcp_connector(config, "markers")),
         )
         self.coordinator = TransactionCoordinator(config, replicas, clock, producer_ids, sender)
+        self.connections = self.coordinator.connections
         self.verification = TransactionVerifier(
             config,
             replicas,

@@ -28,7 +28,7 @@ async def connect(one: OneBroker) -> RawClient:
     return client
 
 
-async def code_of(client: RawClient, key: ApiKey, version: int, **fields: Any) -> ErrorCode:
+async def code_of(client: RawClient, key: ApiKey, version: int, /, **fields: Any) -> ErrorCode:
     response = await client.ask(key, version, message(key, fields))
     return next(map(ErrorCode, error_finder(key, version)(response)), ErrorCode.NONE)
 
@@ -80,6 +80,26 @@ async def test_a_late_commit_does_not_end_the_next_transaction(
     assert await end(await connect(one), producer, is_commit=False) is ALL
     await steps.in_state(one, "CompleteAbort")
     assert (await steps.fetched(one))[0] == [b"committed"]
+
+
+async def test_a_new_coordinator_closes_the_connection_of_a_producer_that_may_not_retry(
+    one: OneBroker,
+) -> None:
+    producer = await steps.begin(one)
+    unnamed, named, unrelated = [await connect(one) for _ in range(3)]
+    software = {"client_software_name": "kgo", "client_software_version": "1.0"}
+    await named.ask(ApiKey.API_VERSIONS, 3, message(ApiKey.API_VERSIONS, software))
+    await add(unnamed, producer)
+    await add(named, producer)
+    assert await code_of(unrelated, ApiKey.FIND_COORDINATOR, 2, key="other", key_type=1) is ALL
+    partitions = one.transactions.coordinator.partitions
+    partitions.close()
+    partitions.on_metadata_change(one.replicas.image)
+    await steps.loaded(one)
+    assert await unnamed.is_closed()
+    assert await code_of(unrelated, ApiKey.FIND_COORDINATOR, 2, key="other", key_type=1) is ALL
+    assert await end(named, producer, is_commit=True) is LATE
+    assert await end(await connect(one), producer, is_commit=True) is ALL
 
 
 async def test_one_connection_serves_many_transactions(one: OneBroker) -> None:
