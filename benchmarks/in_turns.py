@@ -91,7 +91,10 @@ def measure_round(load: Load, sides: Sequence[Side], turns: int) -> None:
 def _take_turn(load: Load, cluster: Cluster) -> Sequence[float]:
     """Resume a cluster, measure it, and pause it again. Returns a sample for each row."""
     _signal(cluster, signal.SIGCONT)
-    cluster.work(RESUME_TURNS * load.turn_s)
+    if cluster.rest is None:
+        cluster.work(RESUME_TURNS * load.turn_s)
+    else:
+        cluster.rest()
     nodes_before_s = sum(map(systems.cpu_s, cluster.measured_pids))
     clients_before_s = time.process_time()
     began_s = time.monotonic()

@@ -11,12 +11,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from benchmarks import groups, small_requests, systems, transactions
+from benchmarks import groups, records, small_requests, systems, transactions
 from benchmarks.nodes import BROKERS, Checkout, Nodes, started
 from benchmarks.ordinary_clients import Clients
 from benchmarks.records import PARTITIONS, TIMEOUT_S
 from benchmarks.scale_quorums import NODES, KlammWithoutPings
 from benchmarks.throughput import CLIENTS
+from klamm.storage.trust import TRUST_MS
 from klamm.v1 import metadata_pb2, metadata_pb2_grpc
 
 PATIENCE_MS = 600_000
@@ -30,6 +31,8 @@ PATIENT = {
 """Properties that keep the nodes from mistaking a pause for a failure."""
 COMMITS_PER_CALL = 10
 """How many commits are sent for each response that is decoded and checked."""
+RESUME_S = 0.5
+"""Time for a resumed cluster to handle the timers that expired during its pause."""
 DESCRIBED_TOPICS = 100
 PARTITIONS_PER_TOPIC = 100
 IDLE = small_requests.STEADY["idle"]._replace(title="150 idle consumers", groups=50)
@@ -57,6 +60,8 @@ class Cluster(NamedTuple):
     """The nodes whose CPU time counts."""
     paused_pids: Sequence[int]
     """The nodes that are paused between turns."""
+    rest: Callable[[], None] | None = None
+    """Runs before each turn, instead of a part of `work`."""
 
 
 class Load(NamedTuple):
@@ -169,6 +174,28 @@ def _idle_consumers(setup: Setup) -> Iterator[Cluster]:
         yield _of_brokers(nodes, work)._replace(paused_pids=())
 
 
+@contextmanager
+def _old_records(setup: Setup, *, size: int, megabytes: int) -> Iterator[Cluster]:
+    """Each turn reads a topic that nobody has touched for so long that it has to be verified."""
+    read_at_s = 0.0
+
+    def work(_: float) -> int:
+        nonlocal read_at_s
+        records.consume(settings, topic, size, megabytes)
+        read_at_s = time.monotonic()
+        return megabytes
+
+    def rest() -> None:
+        time.sleep(max(RESUME_S, read_at_s + TRUST_MS / 1_000 - time.monotonic()))
+
+    megabytes = setup.scaled(megabytes)
+    with _brokers(setup) as (nodes, clients):
+        topic = clients.create_topic(PARTITIONS)
+        settings = {"bootstrap.servers": ",".join(map(nodes.address, BROKERS))}
+        records.produce({**settings, "batch.num.messages": "1"}, topic, size, megabytes)
+        yield _of_brokers(nodes, work)._replace(rest=rest)
+
+
 class _PatientQuorum(KlammWithoutPings):
     SETTINGS = "\n".join(f"{key}={value}" for key, value in PATIENT.items())
 
@@ -224,6 +251,15 @@ LOADS = {
     "transactions": Load(f"transactions by {CLIENTS} producers", _transactions, turn_s=1.0),
     # A turn of three seconds includes one heartbeat of each consumer.
     "idle": Load(IDLE.title, _idle_consumers, turn_s=3.0, is_idle=True),
+    "old-large": Load(
+        "MB of old 500 KB batches", partial(_old_records, size=500_000, megabytes=400)
+    ),
+    "old-medium": Load(
+        "MB of old 16 KB batches", partial(_old_records, size=16_000, megabytes=400)
+    ),
+    "old-small": Load(
+        "MB of values in old 100-byte batches", partial(_old_records, size=30, megabytes=3)
+    ),
     "describe": Load(
         f"descriptions of {DESCRIBED_TOPICS * PARTITIONS_PER_TOPIC:,} partitions",
         _large_descriptions,

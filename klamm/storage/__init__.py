@@ -42,6 +42,7 @@
     disk_timer        tells a slow disk from one that hangs
     page_cache        reads that fail instead of waiting for the disk
     ranges            a set of byte ranges in a file
+    trust             the bytes that were written or verified in the last ten seconds
 
 A log is used from one thread, although `flush`, `checkpoint` and file deletion may run in another.
 After a failed write or sync, every call raises StorageError until the log is reopened.

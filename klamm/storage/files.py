@@ -22,9 +22,11 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Protocol
 
+from klamm.common.clock import SystemClock
 from klamm.storage import page_cache
 from klamm.storage.disk_errors import NO_SPACE
 from klamm.storage.disk_timer import DiskTimer
+from klamm.storage.trust import Trust
 
 Buffer = bytes | bytearray | memoryview
 
@@ -84,8 +86,15 @@ def unless_disk_is_full() -> Iterator[None]:
             raise
 
 
-def _ignore() -> None:
-    """The default callback, which does nothing."""
+class SliceGuard(Protocol):
+    """Watches over a `FileSlice` while it waits to be sent."""
+
+    def before_read(self, read_whole: Callable[[], bytes]) -> None:
+        """Raise OSError if the slice must not be sent any further. `read_whole` returns all its
+        bytes, including those that were sent."""
+        ...
+
+    def on_unreadable(self) -> None: ...
 
 
 class File(Protocol):
@@ -105,7 +114,7 @@ class File(Protocol):
         ...
 
     def slice(
-        self, position: int, size: int, on_unreadable: Callable[[], None] = ...
+        self, position: int, size: int, guard: SliceGuard | None = None
     ) -> "bytes | FileSlice":
         """As `read_at`, but the bytes may be read later, when they are sent. See `FileSlice`."""
         ...
@@ -136,6 +145,7 @@ class Files(Protocol):
     """The operations of a file system that logs need."""
 
     disk_timer: DiskTimer
+    trust: Trust
 
     def open(self, path: Path) -> File:
         """Open a file for reading and appending. It is created if it does not exist."""
@@ -228,21 +238,16 @@ class FileSlice:
     """A range of a file that is sent to a socket, if possible without copying it into this process.
 
     It can still be read after the file was closed or removed, but not after it was truncated.
-    `on_unreadable` is called if reading fails.
     """
 
-    __slots__ = ("_descriptor", "_end", "_on_unreadable", "_position")
+    __slots__ = ("_descriptor", "_end", "_guard", "_position", "_start")
 
     def __init__(
-        self,
-        descriptor: Descriptor,
-        position: int,
-        size: int,
-        on_unreadable: Callable[[], None] = _ignore,
+        self, descriptor: Descriptor, position: int, size: int, guard: SliceGuard | None = None
     ) -> None:
         self._descriptor = descriptor
-        self._on_unreadable = on_unreadable
-        self._position = position
+        self._guard = guard
+        self._start = self._position = position
         self._end = position + size
 
     def __len__(self) -> int:
@@ -255,7 +260,8 @@ class FileSlice:
         Raises:
             OSError: They cannot be read.
         """
-        return self._read(len(self), len(self))
+        self._ask_guard()
+        return self._read(self._position, len(self), len(self))
 
     def read(self, size: int) -> bytes:
         """Consume up to `size` bytes.
@@ -263,7 +269,8 @@ class FileSlice:
         Raises:
             OSError: They cannot be read.
         """
-        data = self._read(min(size, len(self)), 1)
+        self._ask_guard()
+        data = self._read(self._position, min(size, len(self)), 1)
         self._position += len(data)
         return data
 
@@ -273,6 +280,7 @@ class FileSlice:
         Raises:
             OSError: The file cannot be read, or the socket is closed.
         """
+        self._ask_guard()
         try:
             sent = os.sendfile(socket, self._descriptor.number, self._position, len(self))
         except BlockingIOError:
@@ -288,9 +296,18 @@ class FileSlice:
         self._position += sent
         return sent
 
-    def _read(self, size: int, at_least: int) -> bytes:
+    def _ask_guard(self) -> None:
+        if self._guard is not None:
+            size = self._end - self._start
+            self._guard.before_read(lambda: self._read(self._start, size, size))
+
+    def _on_unreadable(self) -> None:
+        if self._guard is not None:
+            self._guard.on_unreadable()
+
+    def _read(self, position: int, size: int, at_least: int) -> bytes:
         try:
-            data = os.pread(self._descriptor.number, size, self._position)
+            data = os.pread(self._descriptor.number, size, position)
         except OSError:
             self._on_unreadable()
             raise
@@ -379,12 +396,10 @@ class SystemFile:
             return data
         return data + self.read_at(position + len(data), size - len(data))
 
-    def slice(
-        self, position: int, size: int, on_unreadable: Callable[[], None] = _ignore
-    ) -> FileSlice:
+    def slice(self, position: int, size: int, guard: SliceGuard | None = None) -> FileSlice:
         descriptor = self._open_descriptor
         page_cache.check(descriptor, position, size)
-        return FileSlice(descriptor, position, size, on_unreadable)
+        return FileSlice(descriptor, position, size, guard)
 
     def overwrite(self, position: int, data: Buffer) -> None:
         rest = memoryview(data)
@@ -426,6 +441,7 @@ class SystemFiles:
 
     def __init__(self) -> None:
         self.disk_timer = DiskTimer()
+        self.trust = Trust(SystemClock().monotonic_ms)
 
     def open(self, path: Path) -> SystemFile:
         return SystemFile(path, self.disk_timer)

@@ -491,9 +491,9 @@ class Log:
     ) -> bytes:
         """Read whole batches of one segment, beginning with the one that contains `start`.
 
-        Checksums, offsets and epochs are verified the first time a batch is read after `open`. If a
-        batch is damaged, a partition's log returns the intact batches before it, whereas the
-        metadata log raises an error.
+        Checksums, offsets and epochs are verified, unless the batches were written or verified in
+        the last ten seconds (see `trust`). If a batch is damaged, a partition's log returns the
+        intact batches before it, whereas the metadata log raises an error.
 
         Args:
             start: The first batch may begin earlier; the caller has to skip those records.
@@ -509,7 +509,7 @@ class Log:
         return self.reader_at(start).read(start, max_bytes, up_to, min_one_batch)
 
     def read_verified(self, start: Offset, max_bytes: int, up_to: Offset | None = None) -> bytes:
-        """Read like `read`, but verify the batches even if they were verified before."""
+        """Read like `read`, but verify the batches even if they are trusted."""
         return self.reader_at(start).read(start, max_bytes, up_to, verify=True)
 
     def slice(
@@ -522,8 +522,8 @@ class Log:
     ) -> bytes | FileSlice:
         """Read like `read`, but return a lazy FileSlice for `bytes_min` bytes or more.
 
-        If sending the slice later hits a read error, the next `read` or `slice` verifies the
-        segment again and reports the damage.
+        It verifies at most SLICE_BATCHES_MAX batches, so it may return fewer than `read`. If
+        sending the slice later fails, the next call verifies it again and reports the damage.
         """
         return self.reader_at(start).slice(start, max_bytes, up_to, min_one_batch, bytes_min)
 

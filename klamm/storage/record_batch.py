@@ -82,8 +82,6 @@ _BASE_OFFSET = struct.Struct(">q")
 _LEADER_EPOCH = struct.Struct(">i")
 _UNDER_CHECKSUM = struct.Struct(">hiqqqhii")
 _CHECKSUM_START = 21
-_FILLER_END = struct.pack(">qqhii", -1, NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE, 0)
-"""The last bytes of every filler batch, starting at `max_timestamp`."""
 OFFSET_MAX = 2**63 - 1
 """The largest possible end offset. Every record's offset must be below it."""
 _LENGTH_MIN = HEADER_BYTES - LENGTH_END
@@ -407,11 +405,6 @@ def empty_batch(
     producer = NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE
     fields = _UNDER_CHECKSUM.pack(attributes, last_offset - base_offset, base_ms, -1, *producer, 0)
     return _encode(base_offset, leader_epoch, fields, b"")
-
-
-def may_have_fillers(batches: bytes) -> bool:
-    """Quickly check for filler batches, without decoding. False positives are possible."""
-    return _FILLER_END in batches
 
 
 def scan_batch(

@@ -29,7 +29,7 @@ from pathlib import Path
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.disk_errors import Operation, classify
-from klamm.storage.files import Buffer, Files, FileSlice
+from klamm.storage.files import Buffer, Files, FileSlice, SliceGuard
 from klamm.storage.index import (
     NO_TIMESTAMP,
     POSITION_MAX,
@@ -210,11 +210,11 @@ class Segment:
         return data
 
     def slice_batches(
-        self, start: int, end: int, offset: Offset, epoch: Epoch
+        self, start: int, end: int, offset: Offset, epoch: Epoch, guard: SliceGuard
     ) -> bytes | FileSlice:
         """As `read_batches`, for a socket; see `File.slice`."""
         self._check_first(self.file.read(start, start + HEADER_BYTES), start, end, offset, epoch)
-        return self.file.slice(start, end)
+        return self.file.slice(start, end, guard)
 
     def _check_first(self, data: bytes, start: int, end: int, offset: Offset, epoch: Epoch) -> None:
         """Check that `data`, read from `start` on, begins with the whole batch that contains

@@ -16,13 +16,12 @@ from typing import Protocol
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Offset
 from klamm.storage.damaged_batch import is_placeholder
-from klamm.storage.files import Buffer, File, Files, FileSlice
+from klamm.storage.files import Buffer, File, Files, FileSlice, SliceGuard
 from klamm.storage.index import (
     NO_TIMESTAMP,
     RELATIVE_OFFSET_MAX,
     OffsetEntry,
 )
-from klamm.storage.ranges import Ranges
 from klamm.storage.record_batch import (
     HEADER_BYTES,
     BatchHeader,
@@ -30,6 +29,7 @@ from klamm.storage.record_batch import (
     verify_checksum,
 )
 from klamm.storage.records import CorruptBatchError
+from klamm.storage.trust import TrustedRanges
 
 WALK_BYTES = 4_096 + HEADER_BYTES
 """How much is read at a time from an index entry on, which is about the distance between two
@@ -70,8 +70,9 @@ class SegmentFile:
         self.state = FileState.ACTIVE
         self.end_unsynced = False
         """Whether this process has changed the file since the last sync."""
-        self.verified = Ranges()
-        """Positions of batches that this process has verified or written."""
+        self.trust = files.trust
+        self.verified = TrustedRanges(files.trust)
+        """Positions of batches that this process has recently verified or written."""
         self.is_damaged = False
         """Whether this process has found a damaged batch in this file. It stays true even if
         only the batch's header was damaged, and the header has been repaired."""
@@ -119,9 +120,9 @@ class SegmentFile:
         """Up to `size` bytes from `start`; fewer only at the end of the file."""
         return self._use_file().read_at(start, size)
 
-    def slice(self, start: int, end: int) -> bytes | FileSlice:
+    def slice(self, start: int, end: int, guard: SliceGuard) -> bytes | FileSlice:
         """As `read`, for a socket; see `File.slice`."""
-        return self._use_file().slice(start, end - start, self.verified.clear)
+        return self._use_file().slice(start, end - start, guard)
 
     def header_at(self, position: int) -> BatchHeader:
         """The header of the batch at `position`.

@@ -1,12 +1,17 @@
 """Reads whole batches of one segment, verifies them, and steps over damaged ones.
 
     offset ──▶ position, by the indexes ──▶ bytes ──▶ verified? ──▶ batches
-                                                         │ no: when they are first read
+                                                         │ no: not in the last ten seconds (`trust`)
                                                          └──▶ checksums, offsets and epochs
 
 If a batch is damaged, a partition's log returns the intact batches before it, whereas the metadata
 log raises an error.
 """
+
+import errno
+import sys
+from collections.abc import Callable
+from functools import partial
 
 from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import Offset
@@ -15,9 +20,12 @@ from klamm.storage.damaged_batch import is_lost
 from klamm.storage.epochs import EpochChain
 from klamm.storage.files import FileSlice
 from klamm.storage.log_config import LogConfig, OnCorruption
-from klamm.storage.record_batch import may_have_fillers
 from klamm.storage.segment import Segment, reading
-from klamm.storage.verify import find_damage
+from klamm.storage.segment_file import SegmentFile
+from klamm.storage.verify import verify_batches
+
+SLICE_BATCHES_MAX = 2_000
+"""The most batches that one call of `slice` verifies, which takes a few milliseconds."""
 
 
 class SegmentReader:
@@ -60,11 +68,12 @@ class SegmentReader:
         with reading(segment):
             first, end = self._find(start, max_bytes, up_to, min_one_batch)
             if end - first < bytes_min or not segment.file.verified.covers(first, end):
-                data = self._read(first, end, start)
+                data = self._read(first, end, start, batches_max=SLICE_BATCHES_MAX)
                 if len(data) < bytes_min:
                     return data
                 end = first + len(data)
-            return segment.slice_batches(first, end, start, self._epochs.latest_at(start))
+            guard = _SliceGuard(segment.file, first, end, partial(self._verify, first, start=start))
+            return segment.slice_batches(first, end, start, self._epochs.latest_at(start), guard)
 
     def read_batch(self, position: int) -> bytes:
         """The batch that begins at a position in the file."""
@@ -160,9 +169,17 @@ class SegmentReader:
             self._read(first, batch_end, start, verify=True)
         return end
 
-    def _read(self, first: int, end: int, start: Offset, *, verify: bool = False) -> bytes:
+    def _read(
+        self,
+        first: int,
+        end: int,
+        start: Offset,
+        *,
+        verify: bool = False,
+        batches_max: int = sys.maxsize,
+    ) -> bytes:
         """Read the batches between two positions. If they need verifying, return only those before
-        the first damaged one."""
+        the first damaged one, and at most `batches_max`."""
         if first == end:
             return b""
         segment = self.segment
@@ -170,26 +187,73 @@ class SegmentReader:
         if not verify and segment.file.verified.covers(first, end):
             return data
         try:
-            self._verify(first, data, start)
+            size_bytes = self._verify(first, data, start, batches_max)
         except CorruptLogError as error:
             size_bytes = error.position - first
             if size_bytes == 0 or self._config.on_corruption is OnCorruption.REFUSE:
                 raise
-            segment.file.verified.add(first, error.position)
-            return data[:size_bytes]
-        return data
+        return data[:size_bytes]
 
-    def _verify(self, position: int, data: bytes, start: Offset) -> None:
-        """Verify batches that were read from `position` on, the first of which contains `start`."""
+    def _verify(
+        self, position: int, data: bytes, start: Offset, batches_max: int = sys.maxsize
+    ) -> int:
+        """Verify batches that were read from `position` on, the first of which contains `start`.
+        Returns the size of those that were verified."""
         segment = self.segment
         checksummed = self._config.epochs_checksummed
-        epochs = None if checksummed else self._epochs
-        if not segment.indexes.may_have_fillers:
-            segment.indexes.may_have_fillers = may_have_fillers(data)
-        damage = find_damage(data, start, epochs_checksummed=checksummed, epochs=epochs)
-        if damage is not None:
-            at, reason = damage
+        verified = verify_batches(
+            data,
+            start,
+            epochs_checksummed=checksummed,
+            epochs=None if checksummed else self._epochs,
+            batches_max=batches_max,
+        )
+        segment.file.trust.verified_batches += verified.batches
+        segment.indexes.may_have_fillers |= verified.has_fillers
+        end = position + verified.size_bytes
+        if verified.damage is not None:
+            segment.file.verified.cut(end)  # Others may trust what has just proved damaged.
+        if end > position:
+            segment.file.verified.add(position, end)
+        if verified.damage is not None:
             segment.indexes.forget_positions()
-            kind = LostRecordsError if is_lost(data[at:]) else CorruptLogError
-            raise kind(str(segment.path), position + at, reason)
-        segment.file.verified.add(position, position + len(data))
+            kind = LostRecordsError if is_lost(data[verified.size_bytes :]) else CorruptLogError
+            raise kind(str(segment.path), end, verified.damage)
+        return verified.size_bytes
+
+
+class _SliceGuard:
+    """Verifies a slice again if a slow client is still reading it when its trust expires.
+
+    The response has begun by then, so damage closes the connection. The client's next fetch finds
+    the damage in the usual way.
+    """
+
+    __slots__ = ("_end", "_file", "_start", "_trusted_period", "_verify")
+
+    def __init__(
+        self, file: SegmentFile, start: int, end: int, verify: Callable[[bytes], object]
+    ) -> None:
+        self._file = file
+        self._start = start
+        self._end = end
+        self._verify = verify
+        self._trusted_period = file.trust.period()
+        """The last period in which the slice is known to be trusted. The file's own ranges would
+        not do, because many readers can push each other's out."""
+
+    def before_read(self, read_whole: Callable[[], bytes]) -> None:
+        period = self._file.trust.period()
+        if period <= self._trusted_period:
+            return
+        if self._file.verified.covers(self._start, self._end):
+            self._trusted_period = period
+            return
+        try:
+            self._verify(read_whole())
+        except CorruptLogError as error:
+            raise OSError(errno.EIO, str(error)) from error
+        self._trusted_period = period + 1
+
+    def on_unreadable(self) -> None:
+        self._file.verified.clear()

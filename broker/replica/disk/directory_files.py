@@ -28,6 +28,7 @@ class DirectoryFiles:
 
     def __init__(self, files: Files, directory: Path) -> None:
         self.disk_timer = files.disk_timer
+        self.trust = files.trust
         self._files = files
         self._directory = directory
         self._lock = threading.Lock()

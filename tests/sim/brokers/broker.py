@@ -28,6 +28,7 @@ from klamm.directory import DataDirectory, identify
 from klamm.metadata.image import BrokerImage, MetadataImage
 from klamm.metadata.loader import MetadataLoader
 from klamm.metadata.records import Endpoint
+from klamm.storage.trust import Trust
 from tests.sim import threads
 from tests.sim.brokers.acknowledgements import checked_apis
 from tests.sim.brokers.controller_client import SimClient
@@ -187,6 +188,7 @@ class SimBroker:
         self._stop = asyncio.Event()
         # Not a bound method, which a copy of the disk would copy, with the whole world.
         self.files.before_operation = lambda: self._before_operation()
+        self.files.trust = Trust(lambda: self.clock.monotonic_ms())
         self.files.check_sync = threads.check_may_sync
         self._spawn(self._live())
 

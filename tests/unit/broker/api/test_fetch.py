@@ -13,18 +13,27 @@ import pytest
 from broker.api import fetch
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId, Offset
+from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.fetch import (
+    FetchPartition,
+    FetchRequest,
     FetchResponse,
+    FetchTopic,
     ReplicaState,
 )
+from klamm.storage.files import SystemFiles
 from klamm.storage.record_batch import iter_batches
+from klamm.storage.trust import TRUST_MS, Trust
+from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.produce_and_fetch import fetch_from, fetched_row
 from tests.unit.broker.api.worlds import (
     ME,
+    TOPIC,
     TWO,
     Replicas,
     batch,
+    context,
     partition_image,
 )
 
@@ -323,3 +332,27 @@ def test_broker_0_is_a_follower_and_not_a_consumer(replicas: Replicas) -> None:
     assert replicas.partition().counters.reads == 0
     replicas.publish(partition_image(replicas=(*brokers, TWO), leader=TWO, leader_epoch=3))
     assert fetched_row(fetch_as_broker_0(2)).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+def test_a_response_ends_once_many_of_its_batches_were_verified(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fetch, "VERIFIED_BATCHES_MAX", 2)
+    clock = FakeClock()
+    files = SystemFiles()
+    files.trust = Trust(clock.monotonic_ms)
+    replicas = Replicas(tmp_path, files=files)
+    replicas.publish(*(partition_image(index, replicas=(ME,)) for index in range(5)))
+    for index in range(5):
+        replicas.partition(index).append_as_leader(batch(b"a"), requires_min_isr=False)
+    clock.now_ms += TRUST_MS
+
+    def partitions_with_records() -> int:
+        asked = [FetchPartition(partition=index, partition_max_bytes=1_000) for index in range(5)]
+        topics = [FetchTopic(topic=TOPIC, partitions=asked)]
+        request = FetchRequest(max_wait_ms=60_000, min_bytes=1, topics=topics)
+        response = fetch.handle(replicas.services, context(ApiKey.FETCH, 12), request)
+        assert isinstance(response, FetchResponse)
+        return sum(bool(row.records) for row in response.responses[0].partitions)
+
+    assert [partitions_with_records() for _ in range(3)] == [2, 4, 5]

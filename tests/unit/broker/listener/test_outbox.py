@@ -5,6 +5,7 @@ import errno
 import os
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -84,7 +85,9 @@ def test_a_client_that_is_gone_is_no_fault_of_the_file(
     monkeypatch.setattr(os, "sendfile", sendfile)
     file = SystemFiles().open(tmp_path / "log")
     file.append(b"records")
-    records = file.slice(0, 7, lambda: pytest.fail("the file is readable"))
+    guard = Mock()
+    records = file.slice(0, 7, guard)
     with pytest.raises(ConnectionError):
         records.send(0)
+    guard.on_unreadable.assert_not_called()
     file.close()
