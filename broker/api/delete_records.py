@@ -1,21 +1,25 @@
 """DeleteRecords (key 21): deletes the records of a partition before an offset. Source: KIP-107.
 
-The broker waits until the replicas on all active brokers have advanced their log start offsets, or
-until the timeout. It also saves its own log start offset to disk before responding. If that write
-fails, it is retried later and the request still succeeds, so that DeleteRecords can be used to free
-a full disk. The next retention run deletes the files.
+The leader stops serving the records at once. The request succeeds when every replica that can be
+elected without an unclean election has saved the new log start offset (`leader.deleted_offset`).
+REQUEST_TIMED_OUT therefore means that the leader has deleted the records, but another leader may
+still have them. NOT_LEADER_OR_FOLLOWER and KAFKA_STORAGE_ERROR can mean the same.
+
+The next retention run deletes the files, even if a full disk keeps the offset from being saved.
 """
 
 import asyncio
+from dataclasses import dataclass
 
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import DELETE, SLOW_ELEMENTS_AT_ONCE, Api, Role, Rule, on_topic
+from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
+from broker.replica.purgatory import ParkedProduce
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import Offset, TopicPartition
+from klamm.common.ids import NO_OFFSET, Epoch, Offset, TopicPartition
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.delete_records import (
-    DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
@@ -26,74 +30,96 @@ TIMEOUT_MS_MAX = 600_000
 TO_HIGH_WATERMARK = -1
 
 
+@dataclass(slots=True)
+class _Deletion:
+    """The leader's deletion of one partition's records."""
+
+    partition: Partition
+    leader_epoch: Epoch
+    offset: Offset
+    error: ErrorCode = ErrorCode.NONE
+
+
 async def handle(
     services: BrokerServices, context: RequestContext, request: DeleteRecordsRequest
 ) -> DeleteRecordsResponse:
-    """Delete records in all partitions concurrently."""
+    replicas = services.replicas
     timeout_ms = max(0, min(request.timeout_ms, TIMEOUT_MS_MAX))
-    deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1_000
-    deletions = [
-        _partition_result(services, topic.name, partition, deadline_s)
+    deadline_ms = replicas.now_ms + timeout_ms
+    outcomes = [
+        _delete(replicas, TopicPartition(topic.name, requested.partition_index), requested.offset)
         for topic in request.topics
-        for partition in topic.partitions
+        for requested in topic.partitions
     ]
-    results = iter(await asyncio.gather(*deletions))
-    await services.replicas.save_log_starts()
+    if deletions := [outcome for outcome in outcomes if isinstance(outcome, _Deletion)]:
+        await replicas.save_log_starts()
+        await _wait_for_replicas(replicas, deletions, max(0, deadline_ms - replicas.now_ms))
+    remaining = iter(outcomes)
     return DeleteRecordsResponse(
         topics=[
             DeleteRecordsTopicResult(
-                name=topic.name, partitions=[next(results) for _ in topic.partitions]
+                name=topic.name,
+                partitions=[
+                    _result(requested.partition_index, next(remaining))
+                    for requested in topic.partitions
+                ],
             )
             for topic in request.topics
         ]
     )
 
 
-async def _partition_result(
-    services: BrokerServices, topic: str, requested: DeleteRecordsPartition, deadline_s: float
-) -> DeleteRecordsPartitionResult:
-    low_watermark = Offset(-1)
-    code = ErrorCode.NONE
+def _delete(
+    replicas: ReplicaManager, name: TopicPartition, before_offset: int
+) -> _Deletion | ErrorCode:
+    """Delete the leader's records before an offset, or return why nothing was deleted."""
+    partition = replicas.partition(*name)
+    if partition is None:
+        return replicas.missing_partition_error(name).code
     try:
-        name = TopicPartition(topic, requested.partition_index)
-        partition = services.replicas.partition(topic, requested.partition_index)
-        if partition is None:
-            raise services.replicas.missing_partition_error(name)
-        low_watermark = await _delete(partition, requested.offset, deadline_s)
+        partition.require_leader()
     except ApiError as error:
-        code = error.code
-    return DeleteRecordsPartitionResult(
-        partition_index=requested.partition_index, low_watermark=low_watermark, error_code=code
-    )
-
-
-async def _delete(partition: Partition, before_offset: int, deadline_s: float) -> Offset:
-    """Delete the records before an offset, and return the low watermark.
-
-    Raises:
-        ApiError: With REQUEST_TIMED_OUT, the leader has deleted the records but some replicas have
-            not. NOT_LEADER_OR_FOLLOWER can mean the same. With any other code, nothing was deleted.
-    """
-    partition.require_leader()
+        return error.code
     if "delete" not in partition.config.cleanup_policy:
-        raise ApiError(ErrorCode.POLICY_VIOLATION, "the topic's cleanup.policy is not delete")
-    offset = (
-        partition.high_watermark if before_offset == TO_HIGH_WATERMARK else Offset(before_offset)
-    )
-    if not 0 <= offset <= partition.high_watermark:
-        why = f"offset {before_offset} is beyond the high watermark {partition.high_watermark}"
-        raise ApiError(ErrorCode.OFFSET_OUT_OF_RANGE, why)
+        return ErrorCode.POLICY_VIOLATION
+    high_watermark = partition.high_watermark
+    offset = high_watermark if before_offset == TO_HIGH_WATERMARK else Offset(before_offset)
+    if not 0 <= offset <= high_watermark:
+        return ErrorCode.OFFSET_OUT_OF_RANGE
     partition.delete_before(offset)
-    try:
-        async with asyncio.timeout_at(deadline_s):
-            while (low_watermark := partition.low_watermark) < offset:
-                await partition.retention.follower_start_changed.wait()
-                partition.require_leader()  # Only a leader knows where the followers' logs begin.
-    except TimeoutError:
-        raise ApiError(
-            ErrorCode.REQUEST_TIMED_OUT, "not every replica has deleted the records yet"
-        ) from None
-    return low_watermark
+    return _Deletion(partition, partition.leader_epoch, offset)
+
+
+async def _wait_for_replicas(
+    replicas: ReplicaManager, deletions: list[_Deletion], timeout_ms: int
+) -> None:
+    """Wait until the deletions can no longer be undone, and set the error of the others."""
+    pending = []
+    for deletion in deletions:
+        partition = deletion.partition
+        if not partition.is_usable or partition.leader_epoch != deletion.leader_epoch:
+            deletion.error = ErrorCode.NOT_LEADER_OR_FOLLOWER
+        elif partition.deleted_offset < deletion.offset:
+            deletion.error = ErrorCode.REQUEST_TIMED_OUT
+            pending.append(deletion)
+    if not pending or not replicas.purgatory.can_park_produce():
+        return
+    parked = ParkedProduce(replicas.purgatory, asyncio.get_running_loop(), timeout_ms, lambda: None)
+    waits = [parked.wait_for(each.offset, each.partition.deletion_waits) for each in pending]
+    await parked.future
+    for deletion, wait in zip(pending, waits, strict=True):
+        deletion.error = wait.error
+
+
+def _result(index: int, outcome: _Deletion | ErrorCode) -> DeleteRecordsPartitionResult:
+    low_watermark = NO_OFFSET
+    if isinstance(outcome, _Deletion):
+        if outcome.error is ErrorCode.NONE:
+            low_watermark = max(outcome.offset, outcome.partition.deleted_offset)
+        outcome = outcome.error
+    return DeleteRecordsPartitionResult(
+        partition_index=index, low_watermark=low_watermark, error_code=outcome
+    )
 
 
 APIS = (

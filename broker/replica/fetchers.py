@@ -92,6 +92,12 @@ class Fetchers:
             if not len(fetcher):
                 self._stop(leader)
 
+    def report_start(self, partition: FollowedPartition) -> None:
+        """See `Fetcher.report_start`. Does nothing if the partition is not followed."""
+        leader, _ = self._leaders_by_partition.get(_key(partition), (NO_NODE, None))
+        if (fetcher := self._fetchers.get(leader)) is not None:
+            fetcher.report_start(partition)
+
     def on_brokers(self, image: MetadataImage) -> None:
         """Handle a change of brokers, which may have given a leader a new address, or its first."""
         for leader, fetcher in list(self._fetchers.items()):

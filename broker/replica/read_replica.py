@@ -13,11 +13,7 @@ RackOf = Callable[[NodeId], str | None]
 
 
 def preferred_read_replica(
-    state: LeaderState,
-    offset: Offset,
-    rack: str,
-    rack_of: RackOf,
-    start_of: Callable[[NodeId], Offset],
+    state: LeaderState, offset: Offset, rack: str, rack_of: RackOf
 ) -> NodeId:
     """The follower that a consumer should read from; NO_NODE if it is the leader itself.
 
@@ -25,7 +21,6 @@ def preferred_read_replica(
         state: The leader's state.
         offset: The consumer's fetch offset.
         rack: The consumer's rack.
-        start_of: Returns a follower's log start offset.
     """
     if rack_of(state.epoch_state.me) == rack:
         return NO_NODE
@@ -35,7 +30,7 @@ def preferred_read_replica(
         if follower.end_offset >= offset
         and follower.broker_id in state.epoch_state.isr
         and rack_of(follower.broker_id) == rack
-        and start_of(follower.broker_id) <= offset
+        and follower.saved_start <= offset
     ]
     return max(candidates, key=_progress).broker_id if candidates else NO_NODE
 

@@ -11,13 +11,12 @@ leader, every other replica would delete those records too.
 Source: Kafka's UnifiedLog.deleteOldSegments. In Kafka, every replica uses its own clock.
 """
 
-import asyncio
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from broker.replica import task_failures
 from klamm.common.errors import CorruptLogError, NoSpaceError
-from klamm.common.ids import NodeId, Offset
+from klamm.common.ids import Offset
 from klamm.config.topic import TopicConfig
 from klamm.storage.index import NO_TIMESTAMP
 from klamm.storage.log import Log
@@ -115,7 +114,7 @@ def expired_before(
 
 
 class Retention:
-    """The log start offset of one partition, and those of its followers."""
+    """The log start offset of one partition."""
 
     def __init__(self, log: Log, start: Offset) -> None:
         """`start` is the log start offset before the restart: segments on the disk may begin
@@ -127,10 +126,10 @@ class Retention:
         self.is_confirming = False
         """Whether the last `expire` kept a segment only because its age is not confirmed yet. The
         next call continues from there."""
-        self._follower_start_offsets: dict[NodeId, Offset] = {}
-        self.follower_start_changed = asyncio.Event()
-        """Set, and replaced by a new event, whenever a follower reports another log start
-        offset."""
+        self.saved_start = min(log.log_start_offset, self.start)
+        """A log start offset below which no restart can bring a record back."""
+        self._saving_start = self.saved_start
+        """What `saved_start` will be when the running checkpoint is on the disk."""
 
     @property
     def start(self) -> Offset:
@@ -149,36 +148,28 @@ class Retention:
         later, as a whole."""
         self._start = max(self._start, start)
 
-    def set_replicas(self, replicas: Iterable[NodeId]) -> None:
-        """Track the log start offsets of these brokers, and forget those of all others."""
-        self._follower_start_offsets = {
-            broker_id: self.start_of(broker_id) for broker_id in replicas
-        }
+    def begin_save(self) -> bool:
+        """Note that a checkpoint begins. Returns whether it will raise `saved_start`."""
+        self._saving_start = self.start
+        return self._saving_start > self.saved_start
 
-    def on_follower_start(self, broker_id: NodeId, start: Offset) -> None:
-        """Record a follower's log start offset, which it reports with each fetch. A fetch can name
-        any broker id, so those that are not replicas are ignored."""
-        if self._follower_start_offsets.get(broker_id, start) != start:
-            self._follower_start_offsets[broker_id] = start
-            self.follower_start_changed.set()
-            self.follower_start_changed = asyncio.Event()
-
-    def low_watermark(self, followers: Iterable[NodeId]) -> Offset:
-        """The smallest log start offset of this replica and the given followers: earlier records
-        are deleted on all of them."""
-        return min([self.start, *map(self.start_of, followers)])
-
-    def start_of(self, follower: NodeId) -> Offset:
-        """The log start offset that a follower has reported; 0 if none has."""
-        return self._follower_start_offsets.get(follower, Offset(0))
+    def on_saved(self) -> None:
+        """Note that the checkpoint is on the disk."""
+        self.saved_start = self._saving_start
 
     def begin_at(self, start: Offset) -> None:
         """Note that the log was emptied, and now starts at this offset."""
         self._start = start
+        self._lower_to(start)
 
     def on_truncated(self) -> None:
         """The log may now end before its start offset. New records must not count as deleted."""
-        self._start = min(self._start, self._log.end_offset)
+        self._lower_to(self._log.end_offset)
+
+    def _lower_to(self, limit: Offset) -> None:
+        self._start = min(self._start, limit)
+        self._saving_start = min(self._saving_start, limit)
+        self.saved_start = min(self.saved_start, limit)
 
     def on_removed(self) -> None:
         """Note that the files of the segments that `expire` returned are durably gone."""

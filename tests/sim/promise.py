@@ -230,16 +230,15 @@ def check_agreement(committed: Mapping[NodeId, Sequence[Record]]) -> None:
         raise BrokenPromiseError(Promise.AGREEMENT, f"brokers {sorted(committed)}")
 
 
-def check_deletion(leader: NodeId, saved_by: Collection[NodeId], record: Record) -> None:
-    """Check a leader that serves a record for which DeleteRecords has succeeded.
+def check_deletion(leader: NodeId, replaced: Collection[NodeId], record: Record) -> None:
+    """Check a leader that serves a record for which DeleteRecords has succeeded, although there
+    was no unclean election or recovery since.
 
     Args:
-        saved_by: The leader that has responded, and the replicas that have been in sync for a
-            moment since, with their present disks. Any other one may bring the record back: that
-            is the exception "a replica that has missed a deletion".
+        replaced: The brokers that have got an older or emptied disk since.
 
     Raises:
-        BrokenPromiseError: The leader is one of these.
+        BrokenPromiseError: The leader is not one of these.
     """
-    if leader in saved_by:
+    if leader not in replaced:
         raise BrokenPromiseError(Promise.DELETIONS, f"broker {leader} serves {record}")

@@ -53,6 +53,7 @@ class Checkpoints:
         interval_ms: int,
         broker_epoch: Callable[[], int],
         on_losses_reported: Callable[[], None],
+        on_start_saved: Callable[[Partition], None],
     ) -> None:
         """
         Args:
@@ -60,6 +61,7 @@ class Checkpoints:
             broker_epoch: Returns this process's broker epoch, once the broker is registered.
             on_losses_reported: Called after each `on_checked`, when the controllers know of all
                 losses, so that the broker may be unfenced.
+            on_start_saved: Called when a checkpoint has raised a partition's `saved_start`.
         """
         self._log_directory = log_directory
         self._files = log_directory.checkpoint_files
@@ -72,6 +74,7 @@ class Checkpoints:
         self._must_notify = False
         """Whether `on_losses_reported` has yet to be called for that check."""
         self._on_losses_reported = on_losses_reported
+        self._on_start_saved = on_start_saved
         self._is_disk_new = False
         """Whether startup found no high watermarks, which means that the broker has never used this
         log directory, or that its contents are gone. This is reset after the first check."""
@@ -231,7 +234,7 @@ class Checkpoints:
         async with self._write_lock:
             if self._saves_completed < number and self.losses_reported.is_set():
                 latest = self._saves_requested
-                await self._write(offsets_of(partitions))
+                await self._write(partitions)
                 self._saves_completed = latest
 
     async def _write_broker_epoch(self, epoch: int) -> None:
@@ -273,14 +276,15 @@ class Checkpoints:
         self._log_directory.sync_new()  # The marks that the checkpoint removes hold the topic ids.
         self._files.write(checkpoint)
 
-    async def _write(self, offsets: tuple[Offsets, Offsets]) -> None:
+    async def _write(self, partitions: Iterable[Partition]) -> None:
         def write() -> None:
             self._write_files(checkpoint)
             # Write this last: old high watermarks with a new boot id would look like corruption.
             self._log_directory.last_use.write_boot_id()
 
         if self._losses.are_all_received:
-            checkpoint = self._begin(*offsets)
+            checkpoint = self._begin(*offsets_of(partitions))
+            raised = [partition for partition in partitions if partition.retention.begin_save()]
             try:
                 await asyncio.to_thread(write)
             except OSError as error:
@@ -288,4 +292,7 @@ class Checkpoints:
             else:
                 self._files.end(checkpoint)
                 self._failures.succeeded("offsets")
+                for partition in raised:
+                    partition.on_start_saved()
+                    self._on_start_saved(partition)
             self.first_write_attempted.set()

@@ -85,8 +85,11 @@ class Changing(PowerFailures):
                 CLIENTS, node_id, ApiKey.DELETE_RECORDS, 2, request, REQUEST_S
             )
             is_done = response.topics[0].partitions[0].error_code == ErrorCode.NONE
-            if is_done and leader.leader_epoch == leader_epoch:
-                account.deletions.append(Deletion(records, saved_by={node_id}))
+            is_clean = (
+                account.row.unclean_epoch <= leader_epoch and not account.row.recovery.awaited
+            )
+            if is_done and is_clean and leader.leader_epoch == leader_epoch:
+                account.deletions.append(Deletion(records))
 
 
 class PowerAfterChanges(Outlets):

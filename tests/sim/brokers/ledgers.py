@@ -29,8 +29,6 @@ from tests.sim.promise import BrokenPromiseError, Ledger, Promise
 
 KNOWN_S = 0.5
 """After this time, all other brokers have written to their disks that a broker is active."""
-SAVE_S = 0.5
-"""Within this time, a follower in the ISR saves its leader's log start offset."""
 FLUSH_S = 0.1
 """Within this time, a leader that was elected from outside the ISR has flushed its log."""
 REPORT_S = 1.0
@@ -76,10 +74,8 @@ class Deletion:
     """A DeleteRecords request that has succeeded."""
 
     records: list[Record]
-    saved_by: set[NodeId]
-    """The leader that has responded, and the replicas that have been in sync for a moment since."""
-    in_sync_at_s: dict[Partition, float] = field(default_factory=dict)
-    """When each replica was first seen in the ISR afterwards."""
+    replaced: set[NodeId] = field(default_factory=set)
+    """The brokers that have got an older or emptied disk since."""
 
 
 @dataclass(slots=True)
@@ -213,7 +209,6 @@ class Ledgers:
     def _look_at_deletions(
         self, place: Place, account: Account, node_id: NodeId, leader: Partition
     ) -> None:
-        now_s = self.world.loop.time()
         start = leader.log_start_offset
         assert start <= account.may_be_deleted_before, f"nobody has deleted the records to {start}"
         # By their epochs, since the offsets are used again if the deleted records were lost.
@@ -221,10 +216,7 @@ class Ledgers:
         for deletion in list(account.deletions):
             if back := served.intersection(deletion.records):
                 account.deletions.remove(deletion)
-                promise.check_deletion(node_id, deletion.saved_by, min(back))
-            for follower_id, follower in self._in_sync(place, account).items():
-                if now_s - deletion.in_sync_at_s.setdefault(follower, now_s) >= SAVE_S:
-                    deletion.saved_by.add(follower_id)
+                promise.check_deletion(node_id, deletion.replaced, min(back))
 
     def _in_sync(self, place: Place, account: Account) -> dict[NodeId, Partition]:
         replicas = {node_id: self.replica(place, node_id) for node_id in account.row.isr}
@@ -272,8 +264,8 @@ class Ledgers:
         if row.recovery.awaited:
             ledger = ledger.on_exception(account.contradicted)
         account.ledger = ledger.on_replicas_dropped() if removed else ledger
-        for deletion in account.deletions:
-            deletion.saved_by -= removed
+        if row.recovery.awaited or row.unclean_epoch != before.unclean_epoch:
+            account.deletions.clear()
 
     # Faults.
 
@@ -344,7 +336,7 @@ class Ledgers:
                 account.ledger = account.ledger.on_disk_replaced(node_id, kept)
                 account.has_new_disk = True
                 for deletion in account.deletions:
-                    deletion.saved_by.discard(node_id)
+                    deletion.replaced.add(node_id)
 
     # What people do.
 

@@ -1,14 +1,16 @@
 """DeleteRecords moves the log start offset on all replicas."""
 
 import asyncio
+import errno
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from broker.api import delete_records
 from broker.replica.context import PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId, Offset
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.delete_records import (
@@ -28,6 +30,7 @@ from tests.unit.broker.api.worlds import (
     context,
     partition_image,
 )
+from tests.unit.broker.replica.brokers import append, lead, two_brokers
 
 
 def led(replicas: Replicas, *isr: NodeId, **configs: str) -> None:
@@ -92,10 +95,9 @@ async def test_the_response_waits_for_the_followers(tmp_path: Path) -> None:
     led(replicas := Replicas(tmp_path), ME, TWO)
     assert (await delete(replicas, 2, 1)).error_code == ErrorCode.REQUEST_TIMED_OUT
     answer = asyncio.create_task(delete(replicas, 2))
-    await asyncio.sleep(0)
+    await wait_until(lambda: replicas.partition().deletion_waits)
     fetched(replicas, 3, 1)
-    await asyncio.sleep(0)
-    assert not answer.done()
+    assert replicas.partition().deletion_waits
     fetched(replicas, 3, 2)
     assert (await answer).low_watermark == 2
 
@@ -128,18 +130,58 @@ async def test_a_former_leader_does_not_vouch_for_the_followers(tmp_path: Path) 
     assert (await response).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
-def test_the_log_start_of_a_former_replica_is_forgotten(tmp_path: Path) -> None:
+async def test_a_replica_that_may_be_elected_is_awaited_even_if_it_is_down(tmp_path: Path) -> None:
+    led(replicas := Replicas(tmp_path), ME, TWO, min_insync_replicas="2")
+    image = partition_image(replicas=(ME, TWO), isr=(ME,), partition_epoch=2)
+    replicas.manager._context.active_brokers.pop(TWO)
+    replicas.partition().become_leader(image._replace(elr=(TWO,)))
+    assert (await delete(replicas, 2, 1)).error_code == ErrorCode.REQUEST_TIMED_OUT
+    assert replicas.partition().log_start_offset == 2
+
+
+async def test_a_follower_that_leaves_the_isr_is_no_longer_awaited(tmp_path: Path) -> None:
     led(replicas := Replicas(tmp_path), ME, TWO)
-    fetched(replicas, 3, 2)
-    retention = replicas.partition().retention
-    assert retention.start_of(TWO) == 2
-    replicas.publish(partition_image(replicas=(ME,), partition_epoch=2))
-    assert retention.start_of(TWO) == 0
+    response = asyncio.create_task(delete(replicas, 2))
+    await wait_until(lambda: replicas.partition().deletion_waits)
+    replicas.manager._context.active_brokers.pop(TWO)
+    image = partition_image(replicas=(ME, TWO), isr=(ME,), partition_epoch=2)
+    replicas.partition().become_leader(image)
+    assert (await response).low_watermark == 2
 
 
-def test_the_log_start_of_a_broker_without_a_replica_is_ignored(tmp_path: Path) -> None:
-    """Otherwise, a client could fill the memory by fetching with one broker id after another."""
+def test_a_follower_joins_only_once_it_has_saved_the_deletion(tmp_path: Path) -> None:
     led(replicas := Replicas(tmp_path), ME)
-    with pytest.raises(ApiError):
-        fetched(replicas, 3, 2)
-    assert replicas.partition().retention.start_of(TWO) == 0
+    replicas.publish(partition_image(replicas=(ME, TWO), isr=(ME,), partition_epoch=2))
+    replicas.partition().delete_before(Offset(2))
+    fetched(replicas, 3, 1)
+    replicas.partition().on_time_passed(replicas.clock.now_ms)
+    assert replicas.proposals.asked == []
+    fetched(replicas, 3, 2)
+    assert [change.isr for change, _ in replicas.proposals.asked] == [(ME, TWO)]
+
+
+async def test_on_a_full_disk_the_records_go_first_and_the_save_follows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    led(replicas := Replicas(tmp_path), ME)
+    with monkeypatch.context() as full:
+        no_space = Mock(side_effect=OSError(errno.ENOSPC, "full"))
+        full.setattr("klamm.storage.checkpoint.write_temporary", no_space)
+        assert (await delete(replicas, 2, 1)).error_code == ErrorCode.REQUEST_TIMED_OUT
+        response = asyncio.create_task(delete(replicas, 2))
+        await wait_until(lambda: replicas.partition().deletion_waits)
+    assert replicas.partition().log_start_offset == 2
+    await replicas.manager.save_log_starts()
+    assert (await response).low_watermark == 2
+
+
+async def test_a_follower_saves_the_deletion_and_reports_it_at_once(tmp_path: Path) -> None:
+    never = {"replica.high.watermark.checkpoint.interval.ms": "100000000"}
+    never |= {"replica.fetch.wait.max.ms": "100000000", "replica.lag.time.max.ms": "200000000"}
+    never |= {"replica.socket.timeout.ms": "200000000"}
+    async with two_brokers(tmp_path, **never) as both:
+        lead(both, ME, 1)
+        append(both[0], b"a", b"b", b"c")
+        await wait_until(lambda: both[0].partition().high_watermark == 3)
+        assert (await delete(both[0], 2, DEADLINE_MS // 2)).low_watermark == 2
+        assert f"{TOPIC} 0 2" in (both[1].directory / LOG_STARTS).read_text()

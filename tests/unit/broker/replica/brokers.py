@@ -76,7 +76,7 @@ def response_to_fetch(
         last_fetched_epoch=position.last_fetched_epoch,
         replica_id=broker_id,
         replica_epoch=broker_epoch,
-        log_start_offset=follower.log_start_offset,
+        log_start_offset=follower.saved_start,
     )
     try:
         fetched = leader.read(row, at_least_one_batch=True)

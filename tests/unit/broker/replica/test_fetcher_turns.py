@@ -74,7 +74,7 @@ def partition(index: int) -> Any:
     return SimpleNamespace(
         name=TopicPartition("orders", index),
         topic_id=TopicId(UUID(int=7)),
-        log_start_offset=Offset(0),
+        saved_start=Offset(0),
         fetch_position=lambda: position,
         needs_flush=False,
         is_in_isr=True,

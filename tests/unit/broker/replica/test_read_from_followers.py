@@ -52,13 +52,13 @@ def test_the_preferred_replica(
 ) -> None:
     """For a consumer in rack b that asks for offset 5."""
     state = epoch_state(tuple(map(int, isr)))
-    state = replace(state, followers=tuple(follower(*fields) for fields in followers))
+    with_starts = (
+        replace(follower(*fields), saved_start=Offset(int(start)))
+        for fields, start in zip(followers, starts, strict=True)
+    )
+    state = replace(state, followers=tuple(with_starts))
     found = read_replica.preferred_read_replica(
-        state,
-        Offset(5),
-        "b",
-        lambda broker: racks[broker - 1],
-        lambda broker: Offset(int(starts[broker - 2])),
+        state, Offset(5), "b", lambda broker: racks[broker - 1]
     )
     assert found == preferred
 

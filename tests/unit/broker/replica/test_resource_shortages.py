@@ -15,7 +15,6 @@ from broker.api.list_offsets import read_log
 from broker.replica import expiry, recovery_points, verification
 from broker.replica.context import SHORTAGE_MS, PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
-from broker.replica.disk.checkpoints import offsets_of
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.follower import PartitionResponse
 from broker.replica.loss_verdict import SavedLogState
@@ -279,7 +278,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     await again.manager.roles._reopen(name)
     assert again.manager.partition(TOPIC, 0) is None
     assert again.manager.shortage_message(DISK_FULL)
-    await again.manager.checkpoints._write(offsets_of(again.manager))
+    await again.manager.checkpoints._write(again.manager)
     assert again.manager._log_directory.checkpoint_files.read_high_watermarks() == {
         name: SavedLogState(Offset(2)),
         TopicPartition(TOPIC, 1): SavedLogState(),
