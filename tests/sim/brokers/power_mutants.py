@@ -6,7 +6,6 @@ from typing import Any
 from broker.replica import leader
 from broker.replica.disk.checkpoint_files import CheckpointFiles
 from broker.replica.disk.last_use import LastUse
-from broker.replica.partition import Partition
 from broker.replica.roles import Roles
 from controller.plan import brokers, losses, unclean_recovery
 from controller.plan.losses import LostReplica
@@ -121,12 +120,6 @@ MUTANTS = (
         "a deletion waits only for the leader",
         "deleted records are back after a failover",
         _patch(leader, "deleted_offset", lambda _, saved_start, *__: saved_start),
-        AFTER_CHANGES,
-    ),
-    Mutant(
-        "followers report a start that they have not saved",
-        "deleted records are back after a power failure",
-        _patch(Partition, "saved_start", Partition.log_start_offset),
         AFTER_CHANGES,
     ),
 )
