@@ -1,9 +1,10 @@
 """Proves that this broker still led a partition when a request arrived.
 
 A leader that was frozen or cut off can be replaced long before it finds out, and would report old
-offsets. Either of these shows that it was not:
+offsets. Any of these shows that it was not:
 
 - A lease (`broker.control.lease`), because no other leader is elected while it lasts.
+- A lease that was requested after the request arrived, even if a slow link has let it expire.
 - A fetch in the current leader epoch from each replica that could have been elected.
 
     request ─▶ the followers' polls are answered ─▶ they fetch again ─▶ response
@@ -68,7 +69,9 @@ class LeaderProofs:
     def is_proven(self, partition: Partition, since: Moment) -> bool:
         """Whether this broker leads the partition, and nobody had replaced it at `since`."""
         return partition.leader is not None and (
-            self._session.has_lease or not self._missing_followers(partition, since)
+            self._session.has_lease
+            or self._session.confirmed_at > since
+            or not self._missing_followers(partition, since)
         )
 
     async def wait(self, partitions: Iterable[Partition], since: Moment) -> None:

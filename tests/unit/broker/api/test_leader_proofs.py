@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from broker.api import list_offsets
+from broker.moments import next_moment
 from broker.replica import leader_proofs
 from klamm.common.errors import ErrorCode
 from klamm.protocol.api import ApiKey
@@ -91,6 +92,15 @@ async def test_fetches_that_have_waited_in_a_socket_prove_nothing(
     for node_id in (TWO, THREE):
         follow(woken, node_id, 0)
     assert await asking is REFUSED
+
+
+async def test_an_expired_lease_proves_it_if_it_was_requested_afterwards(woken: Replicas) -> None:
+    woken.session.confirmed_at = next_moment()
+    asking = asyncio.create_task(offset_at(woken))
+    await wait_until(lambda: woken.session.lease_requests)
+    assert not asking.done()
+    woken.session.confirmed_at = next_moment()
+    assert await asking == 0
 
 
 async def test_a_lease_is_requested_if_the_followers_are_silent(woken: Replicas) -> None:

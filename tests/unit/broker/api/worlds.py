@@ -11,6 +11,7 @@ from uuid import UUID
 
 from broker.api.context import ConnectionState, RequestContext
 from broker.long_work import LongWork
+from broker.moments import LONG_AGO, Moment
 from broker.quotas.clients import ClientQuotas
 from broker.replica.flushing import FlushedReplica, Flusher
 from broker.replica.isr import IsrChange, IsrResponse
@@ -98,6 +99,7 @@ class FakeSession:
     in_session: bool = True
     fenced: bool = False
     has_lease: bool = True
+    confirmed_at: Moment = LONG_AGO
     lease_requests: int = 0
     times_ready: int = 0
     """How often the broker would have asked to be unfenced."""

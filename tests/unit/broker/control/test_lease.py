@@ -1,6 +1,7 @@
 """What a broker may acknowledge, after which responses to its heartbeats."""
 
 from broker.control.lease import LeaderLease
+from broker.moments import LONG_AGO, Moment
 from klamm.common.ids import Offset
 from klamm.rpc.liveness import LEASE_MS, LEASE_WANTED_MS, SESSION_GRACE_MS
 
@@ -25,6 +26,14 @@ def test_a_lease_counts_once_the_broker_knows_the_decisions_before_it() -> None:
     assert (lease.is_held(1_300), lease.is_held(1_500)) == (True, False)
     lease.on_applied(Offset(7))
     assert lease.is_held(1_500)
+
+
+def test_an_expired_lease_confirms_the_broker_once_it_knows_the_decisions_before_it() -> None:
+    lease = LeaderLease()
+    lease.on_response(1_000, is_fenced=False, lease_offset=Offset(7), sent_at=Moment(5))
+    assert lease.confirmed_at == LONG_AGO
+    lease.on_applied(Offset(7))
+    assert lease.confirmed_at == 5
 
 
 def test_a_fenced_broker_has_neither_lease_nor_session() -> None:
