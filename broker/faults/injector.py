@@ -4,9 +4,9 @@
                  waits                      error, lost, held, late              lost, held, late
 
 Faults affect only the partitions, groups and transactions that this broker leads or coordinates.
-For the others, clients get NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR as usual. Unless a test is
-injecting faults or recording requests, the broker calls its handlers directly, so fault injection
-costs nothing.
+For the others, clients get NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR as usual, though a slow broker
+delays these responses too. Unless a test is injecting faults or recording requests, the broker
+calls its handlers directly, so fault injection costs nothing.
 """
 
 import asyncio
@@ -360,7 +360,9 @@ class _FaultyApi:
             return None, request
 
         def is_affected(values: SelectorValues) -> bool:
-            return _selects(fault, values) and _has_role(services, self._api.role, values)
+            return _selects(fault, values) and (
+                fault.is_slowness or _has_role(services, self._api.role, values)
+            )
 
         return _split_request(services, context, request, is_affected)
 

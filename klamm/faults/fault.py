@@ -213,7 +213,12 @@ class Fault:
     def affects_errors(self) -> bool:
         """Whether a fault that `affects_response` also affects one with an error. The others wait
         for a request that has taken effect, since only its retry can do harm."""
-        return self.is_held or (self.is_late and self.times is None)
+        return self.is_held or self.is_slowness
+
+    @property
+    def is_slowness(self) -> bool:
+        """Whether the fault delays every response that it matches, as a slow broker does."""
+        return self.affects_response and self.is_late and self.times is None
 
     def fires(self, matches: int) -> bool:
         """Whether the fault affects the next matching request, after `matches` earlier matches."""

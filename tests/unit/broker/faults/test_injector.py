@@ -221,6 +221,16 @@ async def test_a_response_with_an_error_is_delayed_too(
     assert rows(await asking) != {("t", 0): "NONE"}
 
 
+async def test_a_slow_broker_also_delays_what_it_is_not_responsible_for(
+    world: FaultyBroker,
+) -> None:
+    client = await world.client()
+    fault = await world.inject(then="response late", delay_ms=1, times=None)
+    response = await client.ask(ApiKey.PRODUCE, 9, records(("absent", 0)))
+    assert rows(response) == {("absent", 0): "UNKNOWN_TOPIC_OR_PARTITION"}
+    await reached(fault, hits=1)
+
+
 async def test_a_held_request_is_handled_even_if_its_client_has_gone(world: FaultyBroker) -> None:
     client = await world.client()
     fault = await world.inject(api="Produce", then="request held")
