@@ -151,7 +151,7 @@ def check(
         NONE: It may.
         Duplicate: It is in the log already.
         OUT_OF_ORDER_SEQUENCE_NUMBER: Batches before it are missing, or it is older than the last
-            five.
+            five, or its sequence numbers were used in a transaction that has ended.
         INVALID_PRODUCER_EPOCH: There is a newer epoch of the producer.
     """
     producer = producers.get(batch.producer_id)
@@ -169,6 +169,9 @@ def check(
         if (
             previous_batch.first_sequence == batch.first_sequence
             and previous_batch.last_sequence == batch.last_sequence
+            # Nobody waits for a batch of an ended transaction, so these are other records. KafkaJS
+            # reuses sequence numbers after a failed send, and would take them for stored.
+            and previous_batch.last_offset > producer.last_marker_offset
         ):
             return Duplicate(previous_batch.base_offset, previous_batch.last_offset)
     last_sequence = producer.batches[-1].last_sequence if producer.batches else NO_SEQUENCE

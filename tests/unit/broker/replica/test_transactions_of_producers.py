@@ -135,6 +135,11 @@ def test_a_marker_does_not_change_the_sequence_number() -> None:
     assert last_marker_offset(table, PID) == 11
 
 
+def test_a_batch_of_an_ended_transaction_has_no_duplicate() -> None:
+    assert check(after(batch()), batch()) == Duplicate(Offset(10), Offset(10))
+    assert check(after(batch(), marker()), batch()) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
 def test_open_transactions_do_not_expire() -> None:
     assert PID in without_expired(after(batch()), NOW_MS + 100, 10)
     assert PID not in without_expired(after(batch(), marker()), NOW_MS + 100, 10)
