@@ -19,6 +19,8 @@ from broker.advanced_clock import AdvancedClock
 from broker.api.context import BrokerServices
 from broker.api.list_offsets import offset_for_consumer
 from broker.control import initial_topics
+from broker.control.agreed_time import AgreedTime
+from broker.control.check_ins import CheckIns
 from broker.control.directory_guard import DirectoryGuard
 from broker.control.dynamic_config import DynamicConfigPublisher
 from broker.control.isr import AlterPartitionManager
@@ -26,6 +28,7 @@ from broker.control.losses import LossReports
 from broker.control.producer_ids import ProducerIds
 from broker.control.publications import AppliedMetadata, Publications
 from broker.control.session import BrokerSession, Registration, SessionConfig
+from broker.data_clock import DataClock
 from broker.groups.coordinator import GroupCoordinator
 from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
@@ -39,7 +42,7 @@ from broker.transactions.wiring import Transactions
 from klamm import node
 from klamm.common.clock import Clock, RunningClock
 from klamm.common.errors import UnknownRecordError
-from klamm.common.ids import TopicId, random_uuid
+from klamm.common.ids import NO_NODE, OffsetAndEpoch, TopicId, random_uuid
 from klamm.config.broker import BrokerConfig
 from klamm.controller_client.client import ControllerClient
 from klamm.directory import DataDirectory
@@ -51,6 +54,7 @@ from klamm.metadata.records import Endpoint
 from klamm.security.acls import Authorizer
 from klamm.storage.files import Files
 from klamm.telemetry import metrics
+from klamm.v1.quorum_pb2 import Caller
 
 HEARTBEATS_PER_SESSION = 4
 """The session timeout that the broker assumes, as a number of heartbeat intervals."""
@@ -119,6 +123,10 @@ class Broker:
         )
         self._losses = LossReports(client, config.node_id, self.session, self._on_losses_received)
         self._producer_ids = ProducerIds(client, config.node_id, self.session)
+        agreed_time = AgreedTime()
+        self._data_clock = DataClock(clock.system_clock, agreed_time)
+        caller = Caller(cluster_id=config.cluster_id, node_id=config.node_id, receiver_id=NO_NODE)
+        self._check_ins = CheckIns(client, caller, clock.system_clock, agreed_time, self._claim)
         self.replicas: ReplicaManager = ReplicaManager(
             config=config,
             files=files,
@@ -129,9 +137,10 @@ class Broker:
             session=self.session,
             connect=connect,
             boot_id=boot_id,
+            data_clock=self._data_clock,
         )
         self._disk_watch = DiskWatch(files, directory.path, abandon=self.replicas.roles.abandon)
-        self._advanced_clock = AdvancedClock(clock)
+        self._advanced_clock = AdvancedClock(clock, self._data_clock)
         self.groups = GroupCoordinator(config, self.replicas, self._advanced_clock, connect)
         self._transactions = Transactions(
             config, self.replicas, self.groups, self._producer_ids, self._advanced_clock, connect
@@ -195,6 +204,7 @@ class Broker:
             previous_broker_epoch=self.replicas.previous_broker_epoch,
         )
         self.start_task("metadata follower", self._follow_metadata())
+        self.start_task("check-ins", self._check_ins.run())
         self.start_task("publications", self._publications.run())
         self.start_task("replicas", self.replicas.run())
         self.start_task("groups", self.groups.run())
@@ -301,6 +311,16 @@ class Broker:
         yield from self.replicas.roles.publish_in_steps(MetadataDelta(image), image)
         self.groups.partitions.on_metadata_change(image)
         self._transactions.coordinator.partitions.on_metadata_change(image)
+
+    def _claim(self) -> OffsetAndEpoch | None:
+        """Once a leader with another log is elected, a claim could only hinder its successors."""
+        return None if self.follower.divergence else self.loader.end
+
+    def update_gauges(self) -> None:
+        """Update the metrics. Called before they are scraped."""
+        self.replicas.update_gauges()
+        expiry_ms = self._data_clock.expiry_ms()
+        self._check_ins.update_gauges(max(0, self._data_clock.stamp_ms() - expiry_ms))
 
     def _metadata_step_count(self) -> int:
         return self._publications.step_count + self.follower.snapshot_progress_bytes

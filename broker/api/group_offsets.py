@@ -101,7 +101,7 @@ def _commit(
     topic_results: list[OffsetCommitResponseTopic] = []
     offsets: dict[PartitionKey, CommittedOffset] = {}
     by_id = context.api_version >= TOPIC_IDS_VERSION
-    now_ms = services.clock.wall_ms()
+    now_ms = services.replicas.data_clock.stamp_ms()
     for topic in request.topics:
         partition_results = []
         name = topic_name_of(services, topic.topic_id) if by_id else topic.name

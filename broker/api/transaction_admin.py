@@ -79,7 +79,7 @@ async def list_all(
     services: BrokerServices, context: RequestContext, request: ListTransactionsRequest
 ) -> ListTransactionsResponse:
     """Return the transactions that this broker coordinates, and that the client may see."""
-    now_ms = services.clock.wall_ms()
+    now_ms = services.replicas.data_clock.stamp_ms()
     state_names = {status.title for status in TransactionStatus} | UNUSED_STATES
     states = set(request.state_filters)
     producer_ids = set(map(str, request.producer_id_filters))  # See broker/collisions.py.

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 
+from broker.advanced_clock import AdvancedClock
 from broker.groups.coordinator import GroupCoordinator
 from broker.peers import Connect, Peers, tcp_connector
 from broker.replica.manager import ReplicaManager
@@ -12,7 +13,6 @@ from broker.shares.deliveries import FINISHED_STATES, DeliveryLimits, OffsetRun
 from broker.shares.sessions import MemberKey, ShareSession, ShareSessions
 from broker.shares.share_partition import SharePartition, SharePartitionServices
 from broker.shares.stored_state import ShareStateClient, runs_of
-from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset, TopicId, TopicIdPartition, TopicPartition
 from klamm.common.time_slices import TimeSlices
@@ -32,7 +32,7 @@ class SharePartitions:
         config: BrokerConfig,
         replicas: ReplicaManager,
         groups: GroupCoordinator,
-        clock: Clock,
+        clock: AdvancedClock,
         find_offset: FindOffset,
         connect: Connect | None = None,
     ) -> None:
@@ -199,7 +199,7 @@ class SharePartitions:
     async def _first_offset(self, group_id: str, partition: Partition) -> Offset:
         """Where the group begins to read: see `share.auto.offset.reset`."""
         configs = self.configs(group_id)
-        timestamp = configs.reset_timestamp(self._clock.wall_ms())
+        timestamp = configs.reset_timestamp(self._clock.expiry_ms())
         is_read_committed = configs.is_read_committed
         # Take this before the lookup, which may miss records that are committed while it runs.
         end = partition.last_stable_offset if is_read_committed else partition.high_watermark

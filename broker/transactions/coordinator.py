@@ -235,9 +235,15 @@ class TransactionCoordinator:
             for transactional_id in timed_out_ids
         ]
 
-    def _is_timed_out(self, transaction: Transaction) -> bool:
-        added_ms = self._clock.added_to_timers.since(transaction.start_ms)
-        return state.is_timed_out(transaction, self._clock.wall_ms() + added_ms)
+    def _is_timed_out(self, entry: TransactionEntry) -> bool:
+        """A wrong clock cannot keep a transaction open: the time since this coordinator has
+        learned of it counts too."""
+        if entry.transaction is None or entry.start is None:
+            return False
+        start_ms = entry.transaction.start_ms
+        by_clock_ms = self._clock.expiry_ms() + self._clock.added_to_timers.since(start_ms)
+        by_duration_ms = start_ms + self._clock.monotonic_ms() - entry.learned_ms
+        return state.is_timed_out(entry.transaction, max(by_clock_ms, by_duration_ms))
 
     async def expire_now(self) -> None:
         """After a test has advanced the clock, abort timed-out transactions and wait until they
@@ -258,7 +264,7 @@ class TransactionCoordinator:
         await self._time_slices.wait()
         try:
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-            if entry.transaction is not None and self._is_timed_out(entry.transaction):
+            if entry.transaction is not None and self._is_timed_out(entry):
                 fenced = state.fence_producer(entry.transaction, new_id, self._clock.wall_ms())
                 await partition.execute(entry, entry.transition_to(fenced))
                 _log.info(
@@ -307,12 +313,15 @@ class TransactionCoordinator:
             with suppress(ApiError):  # Tried again after the next interval.
                 partition.write(Entry(), tombstones)  # Nobody waits for them.
 
-    def _is_expired(self, transaction: Transaction) -> bool:
-        now_ms = self._clock.wall_ms() + self._clock.added_to_data.since(transaction.last_update_ms)
+    def _is_expired(self, entry: TransactionEntry) -> bool:
+        if (transaction := entry.transaction) is None:
+            return False
+        added_ms = self._clock.added_to_data.since(transaction.last_update_ms)
+        now_ms = self._clock.expiry_ms() + added_ms
         return state.is_expired(transaction, now_ms, self._config.transactional_id_expiration_ms)
 
     async def _find_due(
-        self, is_due: Callable[[Transaction], bool], work: Work
+        self, is_due: Callable[[TransactionEntry], bool], work: Work
     ) -> AsyncIterator[tuple[TransactionPartition, list[str]]]:
         """Yield the transactional ids for which `work` is due, checking a few hundred per turn."""
         for partition in self.partitions.loaded():
@@ -323,7 +332,7 @@ class TransactionCoordinator:
                 due_ids = []
                 for entry in filter(None, map(partition.transactions.get, batch_ids)):
                     try:
-                        if entry.transaction is not None and is_due(entry.transaction):
+                        if is_due(entry):
                             due_ids.append(entry.transactional_id)
                     except Exception as error:
                         partition.isolate(error, work, entry, entry.transactional_id)

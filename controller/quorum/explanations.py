@@ -4,8 +4,10 @@ The user-facing text for each reason is in `klamm/quorum_status/wording.py`.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from controller.quorum.state_machine import Peer
+from controller.raft import claims
 from controller.raft.state import RaftState
 from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId
 from klamm.quorum_status.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
@@ -50,6 +52,25 @@ def why_no_leader(
         voter_count=len(voters),
         has_log=has_log,
         earlier_epoch=earlier_epoch,
+    )
+
+
+def with_blocking_claim(
+    why: NoLeader, state: RaftState, voters: Sequence[Peer], now_ms: int
+) -> NoLeader:
+    """Return a better reason than `why` if only a broker's claim prevents an election."""
+    claim = claims.blocking_claim(state, now_ms)
+    if claim is None or why.reason is not NoLeaderReason.ELECTING:
+        return why
+    silent = claims.silent_voters(state, now_ms)
+    if len(voters) - len(silent) < majority_of(len(voters)):
+        return why
+    return replace(
+        why,
+        reason=NoLeaderReason.BEHIND_BROKER,
+        concerned={peer.node_id: peer.address for peer in voters if peer.node_id in silent},
+        broker_id=claim.broker_id,
+        applied_offset=claim.applied.offset,
     )
 
 

@@ -18,7 +18,7 @@ import grpc.aio
 from controller.quorum.disk.store import LogStore
 from controller.quorum.driver import QuorumDriver
 from controller.quorum.endpoint_directory import EndpointDirectory
-from controller.quorum.explanations import why_no_leader, why_no_vote
+from controller.quorum.explanations import why_no_leader, why_no_vote, with_blocking_claim
 from controller.quorum.quorum_config import QuorumConfig
 from controller.quorum.shared_reads import SharedReads
 from controller.quorum.state_machine import (
@@ -346,9 +346,10 @@ class Quorum:
         voters = [peer for peer in self.peers if peer.node_id in self.voters.ids]
         missing = [peer for peer in voters if peer in (*self.unreachable, *self.silent)]
         foreign = [peer for peer in voters if peer in self.foreign]
-        return why_no_leader(
+        why = why_no_leader(
             voters, missing, self.leader_in_lower_epoch, has_log=has_log, foreign=foreign
         )
+        return with_blocking_claim(why, self._driver.state, voters, self._clock.monotonic_ms())
 
     @property
     def no_leader_reason(self) -> str:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, has_peers_check, is_voter_check
 from controller.quorum.wire.addresses import FIRST_BOOTSTRAP
+from controller.raft.claims import RESTART_WAIT_MS
 from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
 from klamm.common.ids import DirectoryId, NodeId
@@ -88,6 +89,7 @@ class QuorumConfig:
             retry_backoff_max_ms=config.controller_quorum_retry_backoff_max_ms,
             fetch_bytes_max=FETCH_BYTES_MAX,
             fast_failover=config.fast_failover_enable,
+            restart_wait_ms=RESTART_WAIT_MS,
         )
         if config.fast_failover_enable:
             raft = replace(raft, fetch_wait_max_ms=FOLLOWER_FETCH_WAIT_MS)

@@ -88,7 +88,7 @@ def derive_events(
                 RaftEvent(kind=EventKind.BECAME_FOLLOWER, epoch=after.epoch, peer_id=leader)
             )
     if isinstance(event, RequestReceived) and isinstance(event.request, VoteRequest):
-        events += _vote_events(before, event, after, effects)
+        events += _vote_events(before, event, after, effects, now_ms)
     if after.truncations != before.truncations:
         events += _truncation_events(before, after, effects)
     if leader not in (NO_NODE, after.config.me) and _is_from_leader(event, leader):
@@ -245,7 +245,7 @@ def _has_failed(before: RaftState, event: Event, after: RaftState) -> bool:
 
 
 def _vote_events(
-    before: RaftState, event: RequestReceived, after: RaftState, effects: Effects
+    before: RaftState, event: RequestReceived, after: RaftState, effects: Effects, now_ms: int
 ) -> Iterator[RaftEvent]:
     """Yield an event that describes how this voter answered a vote or pre-vote request."""
     request = event.request
@@ -258,8 +258,8 @@ def _vote_events(
     if not response.vote_granted:
         # Try `after` first, because the voter decided after entering the candidate's epoch. Fall
         # back to `before` in case log recovery finished later in the same step.
-        found = vote.why_refused(after, event.sender, request)
-        refusal = found or vote.why_refused(before, event.sender, request) or refusal
+        found = vote.why_refused(after, event.sender, request, now_ms)
+        refusal = found or vote.why_refused(before, event.sender, request, now_ms) or refusal
     yield RaftEvent(
         kind=EventKind.GRANTED_VOTE if response.vote_granted else EventKind.REFUSED_VOTE,
         epoch=after.epoch,

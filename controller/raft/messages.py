@@ -60,6 +60,8 @@ class VoteResponse:
     """The responder's directory id."""
     log_is_empty: bool = False
     """Whether the responder's log has no records."""
+    log_end: OffsetAndEpoch | None = None
+    """The end of the responder's log; None if it runs a release that does not say."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -170,6 +170,7 @@ METHODS: Mapping[str, tuple[Action, ...] | ActionsOf] = {
     "QuorumService/Fetch": (CLUSTER_ACTION,),
     "QuorumService/FetchSnapshot": (CLUSTER_ACTION,),
     "QuorumService/ReadIndex": (CLUSTER_ACTION,),
+    "QuorumService/CheckIn": (CLUSTER_ACTION,),
     "QuorumService/DescribeQuorum": (_DESCRIBE,),
     "ControllerService/RegisterBroker": (CLUSTER_ACTION,),
     "ControllerService/Session": (CLUSTER_ACTION,),

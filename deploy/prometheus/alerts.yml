@@ -170,6 +170,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has finished no round of compaction for {{ $value | humanizeDuration }}."
 
+      - alert: ClockWrong
+        expr: max by (job, node) (abs(broker_clock_ahead_seconds)) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.node }} differs from the quorum's by {{ $value | humanizeDuration }}."
+
+      - alert: ExpiryStalled
+        expr: broker_expiry_delay_seconds > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps expired data for {{ $value | humanizeDuration }} longer."
+
       - alert: UnderMinIsrPartitions
         expr: sum by (job) (broker_under_min_isr_partitions) > 0
         for: 1m

@@ -352,6 +352,23 @@ tests:
         exp_samples:
           - {labels: '{instance="b2"}', value: 1}
 
+  - name: a clock is wrong
+    interval: 1m
+    input_series:
+      - {series: 'broker_clock_ahead_seconds{job="klamm", instance="b1", node="broker-1"}', values: -3600x6}
+      - {series: 'broker_clock_ahead_seconds{job="klamm", instance="b1", node="controller-101"}', values: 0.1x6}
+      - {series: 'broker_expiry_delay_seconds{job="klamm", instance="b1"}', values: 3599x6}
+      - {series: 'broker_expiry_delay_seconds{job="klamm", instance="b2"}', values: 0x6}
+    promql_expr_test:
+      - expr: count by (node) (ALERTS{alertname="ClockWrong", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{node="broker-1"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertname="ExpiryStalled", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{instance="b1"}', value: 1}
+
   - name: too few replicas are in sync
     interval: 1m
     input_series:

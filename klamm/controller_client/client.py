@@ -44,19 +44,26 @@ from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
 from klamm.controller_client.connections import RECONNECT_PAUSE_S, Route
 from klamm.controller_client.controllers import Controllers
+from klamm.controller_client.discovery import QUERY_WAIT_MS
 from klamm.controller_client.leader_search import Leader
 from klamm.controller_client.node_channel import Node
 from klamm.controller_client.surveying import take_survey
 from klamm.quorum_status import wording
 from klamm.quorum_status.status import QuorumState
 from klamm.quorum_status.survey import SURVEY_TIMEOUT_MS, Survey
+from klamm.rpc import check_ins
 from klamm.rpc.status import BadRequestError, CompactedError, ConnectionLostError, from_call
 from klamm.rpc.stream import MessageStream
 from klamm.rpc.transport import Transport
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import controller_pb2 as control
 from klamm.v1 import metadata_pb2 as metadata
-from klamm.v1.quorum_pb2 import DescribeQuorumRequest, DescribeQuorumResponse
+from klamm.v1.quorum_pb2 import (
+    CheckInRequest,
+    CheckInResponse,
+    DescribeQuorumRequest,
+    DescribeQuorumResponse,
+)
 
 Response = TypeVar("Response")
 WatchResponseT = TypeVar("WatchResponseT", metadata.WatchResponse, metadata.WatchPartitionsResponse)
@@ -448,6 +455,24 @@ class ControllerClient:
         return await self._query(
             lambda node, timeout: node.controller.RegisterBroker(request, timeout=timeout),
             timeout_ms,
+        )
+
+    async def check_in(self, address: str, request: CheckInRequest) -> CheckInResponse:
+        """Check in with the controller at one of the known addresses. It is not retried. For a
+        controller of a release without this call, the response has no time."""
+        node = self._connections.node(address)
+        try:
+            return await node.quorum.CheckIn(request, timeout=check_ins.VALID_MS / 1_000)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
+                raise from_call(error) from None
+        await asyncio.sleep(check_ins.WAIT_MS / 1_000 if request.may_wait else 0)
+        found = await self.controllers.discovery.identify(node, QUERY_WAIT_MS)
+        if found is None:
+            raise UnreachableError(f"{address} does not respond")
+        return CheckInResponse(
+            responder_id=found.header.responder_id,
+            voter_ids=[voter.node_id for voter in found.controllers if not voter.is_removed],
         )
 
     async def open_session(self, timeout_ms: int = TIMEOUT_MS) -> SessionStream:

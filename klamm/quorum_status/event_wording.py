@@ -45,6 +45,8 @@ _REFUSALS = {
     VoteRefusal.OWN_CANDIDACY: "this voter is standing for election itself",
     VoteRefusal.RECOVERING: "this voter's own log may be incomplete",
     VoteRefusal.NOT_A_VOTER: "the candidate is not a voter",
+    VoteRefusal.BEHIND_BROKER: "the candidate's log lacks records that a broker has applied",
+    VoteRefusal.JUST_STARTED: "this voter has just started, and another may have a later log",
 }
 
 

@@ -58,6 +58,8 @@ class VoteRefusal(IntEnum):
     OWN_CANDIDACY = 5
     RECOVERING = 6
     NOT_A_VOTER = 7
+    BEHIND_BROKER = 8
+    JUST_STARTED = 9
 
 
 class EventKind(IntEnum):

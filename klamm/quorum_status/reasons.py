@@ -27,6 +27,8 @@ class NoLeaderReason(Enum):
     """The controller is joining a quorum, but has not found any of its voters yet."""
     OTHER_CLUSTER = auto()
     """A different cluster responds at the addresses of the voters listed in `concerned`."""
+    BEHIND_BROKER = auto()
+    """A broker has applied records that no responding voter has. `concerned` lists the others."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +43,9 @@ class NoLeader:
     """Whether the controller's log has ever contained a record."""
     earlier_epoch: int = 0
     """For NOT_ACCEPTED, the epoch that the other controllers are in."""
+    broker_id: int = 0
+    applied_offset: int = 0
+    """For BEHIND_BROKER, that broker and the offset up to which it has applied the log."""
 
     def to_wire(self) -> "pb.NoLeader":
         from klamm.v1 import quorum_pb2 as pb
@@ -51,6 +56,8 @@ class NoLeader:
             voter_count=self.voter_count,
             has_log=self.has_log,
             earlier_epoch=self.earlier_epoch,
+            broker_id=self.broker_id,
+            applied_offset=self.applied_offset,
         )
 
     @classmethod
@@ -67,6 +74,8 @@ class NoLeader:
             voter_count=message.voter_count,
             has_log=message.has_log,
             earlier_epoch=message.earlier_epoch,
+            broker_id=message.broker_id,
+            applied_offset=message.applied_offset,
         )
 
 

@@ -203,7 +203,10 @@ class QuorumStatus:
         """
 
         def rank(view: OwnView) -> tuple[bool, ...]:
-            return _lacks_majority(view), not _has_log(view), view.no_vote is not None
+            why = view.no_leader
+            is_blocked = why is not None and why.reason is NoLeaderReason.BEHIND_BROKER
+            has_no_vote = view.no_vote is not None
+            return not is_blocked, _lacks_majority(view), not _has_log(view), has_no_vote
 
         leaderless = [view for view in self.survey.views if view.no_leader is not None]
         return min(leaderless, key=rank, default=None)

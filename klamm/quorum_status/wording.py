@@ -149,6 +149,13 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
                 f"{NO_MAJORITY}, as far as {name} can tell: {_needed(why.voter_count)}, and it "
                 f"cannot reach {concerned}. {_START_THEM}; {advice}"
             )
+        case NoLeaderReason.BEHIND_BROKER:
+            return (
+                f"broker {why.broker_id} has applied the metadata log up to offset "
+                f"{why.applied_offset}, but neither {name} nor any voter that it reaches has these "
+                f"records, so one may be on an old copy of its disk. Bring back {concerned}. To "
+                "give up the records instead, stop all brokers that have applied them"
+            )
         case NoLeaderReason.EMPTY_LOG:
             advice = START_ALL_ADVICE if why.concerned else LOGS_LOST_ADVICE
             return f"the quorum has not elected a leader yet: {advice}"

@@ -192,6 +192,7 @@ class Cleaner:
         *,
         now_ms: int,
         delete_retention_ms: int,
+        stamp_ms: int = 0,
         purge_before: int = OFFSET_MAX,
         last_producer_batches: frozenset[Offset] = frozenset(),
         is_aborted: IsAborted = _never_aborted,
@@ -201,6 +202,7 @@ class Cleaner:
             latest: The last offset of each key. Batches beyond its range are left unchanged.
             now_ms: The current time, in milliseconds since the Unix epoch.
             delete_retention_ms: How long tombstones and markers are kept.
+            stamp_ms: The time from which they are kept, if that is later than `now_ms`.
             purge_before: Expired tombstones and markers are removed only below this offset.
             last_producer_batches: The base offsets of batches to keep even if they have no records
                 left, because replicas use them to detect duplicates from idempotent producers.
@@ -216,7 +218,7 @@ class Cleaner:
         """See `Segment.added_ms`."""
         self._latest = latest
         self._now_ms = now_ms
-        self._horizon_ms = min(now_ms + delete_retention_ms, INT64_MAX)
+        self._horizon_ms = min(max(now_ms, stamp_ms) + delete_retention_ms, INT64_MAX)
         self._purge_before = purge_before
         self._last_producer_batches = last_producer_batches
         self._is_aborted = is_aborted

@@ -484,6 +484,21 @@ BROKER_COMPACTION_AGE = _gauge(
     "time-since-last-run-ms",
     "Time since compaction last finished checking all partitions; 0 if it is turned off.",
 )
+BROKER_CLOCK_AHEAD = _gauge(
+    _B,
+    "broker_clock_ahead_seconds",
+    "",
+    "For this broker and each voter that it hears: how far its clock is ahead of the time on which "
+    "a majority of the voters agree. Negative if it is behind.",
+    "node",
+)
+BROKER_EXPIRY_DELAY = _gauge(
+    _B,
+    "broker_expiry_delay_seconds",
+    "",
+    "How much longer data is kept because this broker's clock differs from the voters'. Until a "
+    "majority has told its time, nothing expires, and this is the time since the start.",
+)
 BROKER_TOMBSTONES_HELD = _gauge(
     _B,
     "broker_tombstones_held_partitions",

@@ -192,6 +192,10 @@ class _VoteRefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VoteRefus
     """The voter's log may lack records that it has acknowledged."""
     VOTE_REFUSAL_NOT_A_VOTER: _VoteRefusal.ValueType  # 7
     """The candidate is not a voter, and there is a live leader."""
+    VOTE_REFUSAL_BEHIND_BROKER: _VoteRefusal.ValueType  # 8
+    """The candidate's log lacks records that a running broker has applied."""
+    VOTE_REFUSAL_JUST_STARTED: _VoteRefusal.ValueType  # 9
+    """The voter has just started, and does not know yet that the candidate's log is the latest."""
 
 class VoteRefusal(_VoteRefusal, metaclass=_VoteRefusalEnumTypeWrapper):
     """Why a voter refused a vote or a pre-vote."""
@@ -214,6 +218,10 @@ VOTE_REFUSAL_RECOVERING: VoteRefusal.ValueType  # 6
 """The voter's log may lack records that it has acknowledged."""
 VOTE_REFUSAL_NOT_A_VOTER: VoteRefusal.ValueType  # 7
 """The candidate is not a voter, and there is a live leader."""
+VOTE_REFUSAL_BEHIND_BROKER: VoteRefusal.ValueType  # 8
+"""The candidate's log lacks records that a running broker has applied."""
+VOTE_REFUSAL_JUST_STARTED: VoteRefusal.ValueType  # 9
+"""The voter has just started, and does not know yet that the candidate's log is the latest."""
 Global___VoteRefusal: _TypeAlias = VoteRefusal  # noqa: Y015
 
 class _NoLeaderReason:
@@ -242,6 +250,10 @@ class _NoLeaderReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NoLead
     """The controller is joining a quorum, and has not found any of its voters yet."""
     NO_LEADER_REASON_OTHER_CLUSTER: _NoLeaderReason.ValueType  # 6
     """A different cluster responds at some voters' addresses. `concerned` lists those voters."""
+    NO_LEADER_REASON_BEHIND_BROKER: _NoLeaderReason.ValueType  # 7
+    """A broker has applied records that none of the responding voters has. `concerned` lists the other
+    voters.
+    """
 
 class NoLeaderReason(_NoLeaderReason, metaclass=_NoLeaderReasonEnumTypeWrapper):
     """Why a controller has no known leader. The reason determines what NoLeader.concerned lists."""
@@ -266,6 +278,10 @@ NO_LEADER_REASON_QUORUM_NOT_FOUND: NoLeaderReason.ValueType  # 5
 """The controller is joining a quorum, and has not found any of its voters yet."""
 NO_LEADER_REASON_OTHER_CLUSTER: NoLeaderReason.ValueType  # 6
 """A different cluster responds at some voters' addresses. `concerned` lists those voters."""
+NO_LEADER_REASON_BEHIND_BROKER: NoLeaderReason.ValueType  # 7
+"""A broker has applied records that none of the responding voters has. `concerned` lists the other
+voters.
+"""
 Global___NoLeaderReason: _TypeAlias = NoLeaderReason  # noqa: Y015
 
 class _NoVoteReason:
@@ -433,6 +449,7 @@ class VoteResponse(_message.Message):
     DIRECTORY_ID_FIELD_NUMBER: _builtins.int
     LOG_IS_EMPTY_FIELD_NUMBER: _builtins.int
     LEADER_ENDPOINT_FIELD_NUMBER: _builtins.int
+    LOG_END_FIELD_NUMBER: _builtins.int
     error: Global___QuorumError.ValueType
     """Set if the request was rejected without a decision about the vote."""
     epoch: _builtins.int
@@ -453,6 +470,10 @@ class VoteResponse(_message.Message):
         date.
         """
 
+    @_builtins.property
+    def log_end(self) -> Global___OffsetAndEpoch:
+        """The end of the responder's log."""
+
     def __init__(
         self,
         *,
@@ -463,10 +484,11 @@ class VoteResponse(_message.Message):
         directory_id: _builtins.bytes = ...,
         log_is_empty: _builtins.bool = ...,
         leader_endpoint: _records_pb2.Endpoint | None = ...,
+        log_end: Global___OffsetAndEpoch | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["leader_endpoint", b"leader_endpoint"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["leader_endpoint", b"leader_endpoint", "log_end", b"log_end"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "epoch", b"epoch", "error", b"error", "leader_endpoint", b"leader_endpoint", "leader_id", b"leader_id", "log_is_empty", b"log_is_empty", "vote_granted", b"vote_granted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "epoch", b"epoch", "error", b"error", "leader_endpoint", b"leader_endpoint", "leader_id", b"leader_id", "log_end", b"log_end", "log_is_empty", b"log_is_empty", "vote_granted", b"vote_granted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1168,6 +1190,8 @@ class NoLeader(_message.Message):
     VOTER_COUNT_FIELD_NUMBER: _builtins.int
     HAS_LOG_FIELD_NUMBER: _builtins.int
     EARLIER_EPOCH_FIELD_NUMBER: _builtins.int
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    APPLIED_OFFSET_FIELD_NUMBER: _builtins.int
     reason: Global___NoLeaderReason.ValueType
     """The reason."""
     voter_count: _builtins.int
@@ -1176,6 +1200,10 @@ class NoLeader(_message.Message):
     """Whether the controller's log has ever contained a record."""
     earlier_epoch: _builtins.int
     """For NOT_ACCEPTED: the epoch that the other voters are in."""
+    broker_id: _builtins.int
+    """For BEHIND_BROKER: that broker's node.id."""
+    applied_offset: _builtins.int
+    """For BEHIND_BROKER: the offset up to which that broker has applied the log."""
     @_builtins.property
     def concerned(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
         """Maps the node.id of each controller involved to its host:port, or to "" if that is unknown."""
@@ -1188,10 +1216,12 @@ class NoLeader(_message.Message):
         voter_count: _builtins.int = ...,
         has_log: _builtins.bool = ...,
         earlier_epoch: _builtins.int = ...,
+        broker_id: _builtins.int = ...,
+        applied_offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["concerned", b"concerned", "earlier_epoch", b"earlier_epoch", "has_log", b"has_log", "reason", b"reason", "voter_count", b"voter_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_id", b"broker_id", "concerned", b"concerned", "earlier_epoch", b"earlier_epoch", "has_log", b"has_log", "reason", b"reason", "voter_count", b"voter_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1255,6 +1285,27 @@ class DescribeQuorumResponse(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class ResponderClockReportsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> Global___ClockReport: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: Global___ClockReport | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     LEADER_ID_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
@@ -1276,6 +1327,7 @@ class DescribeQuorumResponse(_message.Message):
     RESPONDER_FAILING_TASKS_FIELD_NUMBER: _builtins.int
     RESPONDER_UNRESPONSIVE_BROKER_IDS_FIELD_NUMBER: _builtins.int
     RESPONDER_STUCK_BROKER_IDS_FIELD_NUMBER: _builtins.int
+    RESPONDER_CLOCK_REPORTS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     leader_id: _builtins.int
@@ -1356,6 +1408,10 @@ class DescribeQuorumResponse(_message.Message):
         seconds, although they are behind. Sorted. Empty if the responder is not the active controller.
         """
 
+    @_builtins.property
+    def responder_clock_reports(self) -> _containers.MessageMap[_builtins.int, Global___ClockReport]:
+        """The brokers that have recently reported a wrong or unconfirmed clock to the responder, by id."""
+
     def __init__(
         self,
         *,
@@ -1380,11 +1436,150 @@ class DescribeQuorumResponse(_message.Message):
         responder_failing_tasks: _abc.Iterable[_builtins.str] | None = ...,
         responder_unresponsive_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
         responder_stuck_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
+        responder_clock_reports: _abc.Mapping[_builtins.int, Global___ClockReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["responder_log", b"responder_log", "responder_no_vote", b"responder_no_vote"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_events", b"responder_events", "responder_failing_tasks", b"responder_failing_tasks", "responder_features", b"responder_features", "responder_hears", b"responder_hears", "responder_id", b"responder_id", "responder_log", b"responder_log", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_resigned_broker_ids", b"responder_resigned_broker_ids", "responder_role", b"responder_role", "responder_stuck_broker_ids", b"responder_stuck_broker_ids", "responder_unresponsive_broker_ids", b"responder_unresponsive_broker_ids", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_clock_reports", b"responder_clock_reports", "responder_events", b"responder_events", "responder_failing_tasks", b"responder_failing_tasks", "responder_features", b"responder_features", "responder_hears", b"responder_hears", "responder_id", b"responder_id", "responder_log", b"responder_log", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_resigned_broker_ids", b"responder_resigned_broker_ids", "responder_role", b"responder_role", "responder_stuck_broker_ids", b"responder_stuck_broker_ids", "responder_unresponsive_broker_ids", b"responder_unresponsive_broker_ids", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeQuorumResponse: _TypeAlias = DescribeQuorumResponse  # noqa: Y015
+
+@_typing.final
+class CheckInRequest(_message.Message):
+    """Tells a controller what a broker knows."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CALLER_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
+    CLOCK_REPORT_FIELD_NUMBER: _builtins.int
+    MAY_WAIT_FIELD_NUMBER: _builtins.int
+    may_wait: _builtins.bool
+    """Whether the controller should delay its response by a few seconds."""
+    @_builtins.property
+    def caller(self) -> Global___Caller:
+        """The broker."""
+
+    @_builtins.property
+    def applied(self) -> Global___OffsetAndEpoch:
+        """The end of the metadata that the broker has applied. For the next six seconds, the controller
+        does not help to elect a leader whose log lacks it, unless no voter has such a log.
+        """
+
+    @_builtins.property
+    def clock_report(self) -> Global___ClockReport:
+        """Absent if the broker finds nothing wrong with any clock."""
+
+    def __init__(
+        self,
+        *,
+        caller: Global___Caller | None = ...,
+        applied: Global___OffsetAndEpoch | None = ...,
+        clock_report: Global___ClockReport | None = ...,
+        may_wait: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "caller", b"caller", "clock_report", b"clock_report"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "caller", b"caller", "clock_report", b"clock_report", "may_wait", b"may_wait"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckInRequest: _TypeAlias = CheckInRequest  # noqa: Y015
+
+@_typing.final
+class ClockReport(_message.Message):
+    """How clocks differ from the time on which a majority of the voters agree. Differences of less than
+    five seconds are left out.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class VotersAheadMsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    IS_UNCONFIRMED_FIELD_NUMBER: _builtins.int
+    AHEAD_MS_FIELD_NUMBER: _builtins.int
+    VOTERS_AHEAD_MS_FIELD_NUMBER: _builtins.int
+    is_unconfirmed: _builtins.bool
+    """True if the broker has never heard from a majority, so that nothing expires on it."""
+    ahead_ms: _builtins.int
+    """How far the broker's clock is ahead; negative if it is behind."""
+    @_builtins.property
+    def voters_ahead_ms(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """The same for the voters' clocks, by node.id."""
+
+    def __init__(
+        self,
+        *,
+        is_unconfirmed: _builtins.bool = ...,
+        ahead_ms: _builtins.int = ...,
+        voters_ahead_ms: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead_ms", b"ahead_ms", "is_unconfirmed", b"is_unconfirmed", "voters_ahead_ms", b"voters_ahead_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClockReport: _TypeAlias = ClockReport  # noqa: Y015
+
+@_typing.final
+class CheckInResponse(_message.Message):
+    """Tells a broker the controller's time."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    RESPONDER_ID_FIELD_NUMBER: _builtins.int
+    TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    VOTER_IDS_FIELD_NUMBER: _builtins.int
+    LOG_END_FIELD_NUMBER: _builtins.int
+    error: Global___QuorumError.ValueType
+    """Set if the request was rejected."""
+    responder_id: _builtins.int
+    """node.id of the responder."""
+    timestamp_ms: _builtins.int
+    """The responder's clock when it responded, in ms since the Unix epoch."""
+    @_builtins.property
+    def voter_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The voters that the responder knows."""
+
+    @_builtins.property
+    def log_end(self) -> Global___OffsetAndEpoch:
+        """The end of the responder's log, which shows whose list of voters is the latest."""
+
+    def __init__(
+        self,
+        *,
+        error: Global___QuorumError.ValueType = ...,
+        responder_id: _builtins.int = ...,
+        timestamp_ms: _builtins.int = ...,
+        voter_ids: _abc.Iterable[_builtins.int] | None = ...,
+        log_end: Global___OffsetAndEpoch | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["log_end", b"log_end"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "log_end", b"log_end", "responder_id", b"responder_id", "timestamp_ms", b"timestamp_ms", "voter_ids", b"voter_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckInResponse: _TypeAlias = CheckInResponse  # noqa: Y015

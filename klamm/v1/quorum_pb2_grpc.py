@@ -50,6 +50,11 @@ class QuorumServiceStub(object):
                 request_serializer=klamm_dot_v1_dot_quorum__pb2.DescribeQuorumRequest.SerializeToString,
                 response_deserializer=klamm_dot_v1_dot_quorum__pb2.DescribeQuorumResponse.FromString,
                 )
+        self.CheckIn = channel.unary_unary(
+                '/klamm.v1.QuorumService/CheckIn',
+                request_serializer=klamm_dot_v1_dot_quorum__pb2.CheckInRequest.SerializeToString,
+                response_deserializer=klamm_dot_v1_dot_quorum__pb2.CheckInResponse.FromString,
+                )
 
 
 class QuorumServiceServicer(object):
@@ -112,6 +117,15 @@ class QuorumServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckIn(self, request, context):
+        """A broker keeps one such call open at every controller. It says how far it has applied the log,
+        which a controller on an old copy of its disk may have forgotten, and learns the controller's
+        time. This needs no leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_QuorumServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -149,6 +163,11 @@ def add_QuorumServiceServicer_to_server(servicer, server):
                     servicer.DescribeQuorum,
                     request_deserializer=klamm_dot_v1_dot_quorum__pb2.DescribeQuorumRequest.FromString,
                     response_serializer=klamm_dot_v1_dot_quorum__pb2.DescribeQuorumResponse.SerializeToString,
+            ),
+            'CheckIn': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckIn,
+                    request_deserializer=klamm_dot_v1_dot_quorum__pb2.CheckInRequest.FromString,
+                    response_serializer=klamm_dot_v1_dot_quorum__pb2.CheckInResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -277,5 +296,22 @@ class QuorumService(object):
         return grpc.experimental.unary_unary(request, target, '/klamm.v1.QuorumService/DescribeQuorum',
             klamm_dot_v1_dot_quorum__pb2.DescribeQuorumRequest.SerializeToString,
             klamm_dot_v1_dot_quorum__pb2.DescribeQuorumResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CheckIn(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/klamm.v1.QuorumService/CheckIn',
+            klamm_dot_v1_dot_quorum__pb2.CheckInRequest.SerializeToString,
+            klamm_dot_v1_dot_quorum__pb2.CheckInResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -58,6 +58,11 @@ class QuorumServiceStub:
     """Returns the quorum's state as this controller knows it. Only the leader knows the followers'
     positions.
     """
+    CheckIn: _grpc.UnaryUnaryMultiCallable[_quorum_pb2.CheckInRequest, _quorum_pb2.CheckInResponse]
+    """A broker keeps one such call open at every controller. It says how far it has applied the log,
+    which a controller on an old copy of its disk may have forgotten, and learns the controller's
+    time. This needs no leader.
+    """
 
 @_typing.type_check_only
 class QuorumServiceAsyncStub(QuorumServiceStub):
@@ -88,6 +93,11 @@ class QuorumServiceAsyncStub(QuorumServiceStub):
     DescribeQuorum: _aio.UnaryUnaryMultiCallable[_quorum_pb2.DescribeQuorumRequest, _quorum_pb2.DescribeQuorumResponse]  # type: ignore[assignment]
     """Returns the quorum's state as this controller knows it. Only the leader knows the followers'
     positions.
+    """
+    CheckIn: _aio.UnaryUnaryMultiCallable[_quorum_pb2.CheckInRequest, _quorum_pb2.CheckInResponse]  # type: ignore[assignment]
+    """A broker keeps one such call open at every controller. It says how far it has applied the log,
+    which a controller on an old copy of its disk may have forgotten, and learns the controller's
+    time. This needs no leader.
     """
 
 class QuorumServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -158,6 +168,17 @@ class QuorumServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_quorum_pb2.DescribeQuorumResponse, _abc.Awaitable[_quorum_pb2.DescribeQuorumResponse]]:
         """Returns the quorum's state as this controller knows it. Only the leader knows the followers'
         positions.
+        """
+
+    @_abc_1.abstractmethod
+    def CheckIn(
+        self,
+        request: _quorum_pb2.CheckInRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_quorum_pb2.CheckInResponse, _abc.Awaitable[_quorum_pb2.CheckInResponse]]:
+        """A broker keeps one such call open at every controller. It says how far it has applied the log,
+        which a controller on an old copy of its disk may have forgotten, and learns the controller's
+        time. This needs no leader.
         """
 
 def add_QuorumServiceServicer_to_server(servicer: QuorumServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

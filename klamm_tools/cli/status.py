@@ -20,6 +20,7 @@ from klamm.quorum_status.status import (
 )
 from klamm.quorum_status.survey import SURVEY_TIMEOUT_MS, Survey
 from klamm_tools.admin_client import health_wording
+from klamm_tools.admin_client.clock_notes import clock_notes
 from klamm_tools.admin_client.controllers import ControllerApi, all_pages
 from klamm_tools.admin_client.health import (
     Severity,
@@ -232,7 +233,11 @@ def _quorum_json(quorum: QuorumStatus, other_notes: list[str]) -> dict[str, Any]
     return {
         "controllers": controllers or None,
         "can_lose": quorum.can_lose,
-        "notes": [wording.sentence(note) for note in wording.notes(quorum)] + other_notes,
+        "notes": [
+            *map(wording.sentence, wording.notes(quorum)),
+            *clock_notes(quorum),
+            *other_notes,
+        ],
     }
 
 

@@ -8,6 +8,7 @@ from klamm.quorum_status import wording
 from klamm.quorum_status.status import ControllerState, ControllerStatus, QuorumState, QuorumStatus
 from klamm.v1 import metadata_pb2 as pb
 from klamm_tools.admin_client import health_wording
+from klamm_tools.admin_client.clock_notes import clock_notes
 from klamm_tools.admin_client.health import (
     assess,
     broker_state,
@@ -60,7 +61,7 @@ def describe(
         "problem": None if leader is None else failure,
         "controllers": [_controller(controller) for controller in quorum.controllers],
         "notes": [wording.sentence(note) for note in dict.fromkeys(notes)],
-        "broker_notes": broker_notes,
+        "broker_notes": [*broker_notes, *clock_notes(quorum)],
         "brokers": _brokers(cluster, quorum, processes, is_current=is_current),
         "topic_count": None if report is None else cluster.topic_count,
         "topics": None if report is None else report.topics,

@@ -20,6 +20,7 @@ from tests.sim.driver.scenario import run_seed as run_driver
 from tests.sim.finding import finds
 from tests.sim.planting import Mutant, Site
 from tests.sim.quorum import mutants as quorum
+from tests.sim.quorum import rollbacks
 from tests.sim.quorum.world import QuorumWorld
 
 SEEDS_MAX = 100
@@ -46,7 +47,8 @@ DRIVER = Simulator("driver", run_driver, driver.MUTANTS)
 BROKERS = Simulator("brokers", run_brokers, brokers.MUTANTS)
 FLIPS = Simulator("flips", flips.run_case, flip_mutants.MUTANTS)
 STRAGGLERS = Simulator("stragglers", stragglers.run_case, straggler_mutants.MUTANTS)
-SIMULATORS = (QUORUM, DRIVER, BROKERS, FLIPS, STRAGGLERS)
+ROLLBACKS = Simulator("rollbacks", rollbacks.run_seed, rollbacks.MUTANTS)
+SIMULATORS = (QUORUM, ROLLBACKS, DRIVER, BROKERS, FLIPS, STRAGGLERS)
 REGISTRY = tuple((simulator, mutant) for simulator in SIMULATORS for mutant in simulator.mutants)
 
 

@@ -23,6 +23,7 @@ def _each_profile(simulator: str, profiles: Iterable[str]) -> list[Search]:
 
 _OF_CONTROLLERS = (
     *_each_profile("quorum", QUORUM_PROFILES),
+    Search("rollbacks", "tests.sim.quorum.rollbacks"),
     *_each_profile("driver", DRIVER_PROFILES),
 )
 _OF_BROKERS = (

@@ -23,6 +23,7 @@ pytestmark = pytest.mark.slow
 
 ONE_PER_SIMULATOR = {
     "vote twice",
+    "claims are ignored",
     "deposed leader answers queries",
     "acks=all as acks=1",
     "followers copy any epoch",

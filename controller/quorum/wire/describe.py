@@ -1,6 +1,6 @@
 """Builds the DescribeQuorum response, which `klamm quorum describe` displays."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from controller.quorum.control_records import endpoint_to_wire, voter_to_wire
@@ -37,6 +37,7 @@ def describe(
     failing_tasks: Sequence[str],
     unresponsive_brokers: Sequence[NodeId],
     stuck_brokers: Sequence[NodeId],
+    clock_reports: Mapping[int, pb.ClockReport],
     links: Links,
 ) -> pb.DescribeQuorumResponse:
     """Describe the quorum as this controller sees it.
@@ -101,6 +102,7 @@ def describe(
         responder_failing_tasks=failing_tasks,
         responder_unresponsive_broker_ids=unresponsive_brokers,
         responder_stuck_broker_ids=stuck_brokers,
+        responder_clock_reports=clock_reports,
     )
     if isinstance(role, Leader):
         for replica in (*response.current_voters, *response.observers):

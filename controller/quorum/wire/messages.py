@@ -185,6 +185,9 @@ def response_to_wire(response: Response) -> WireResponse:
                 vote_granted=response.vote_granted,
                 directory_id=b"" if disk is None else disk.bytes,
                 log_is_empty=response.log_is_empty,
+                log_end=None
+                if response.log_end is None
+                else offset_and_epoch_to_wire(response.log_end),
             )
         case BeginQuorumEpochResponse():
             return pb.BeginQuorumEpochResponse(
@@ -226,6 +229,9 @@ def response_from_wire(wire: WireResponse) -> Response:
                 vote_granted=wire.vote_granted and refusal is Refusal.NONE,
                 directory_id=_directory(wire.directory_id),
                 log_is_empty=wire.log_is_empty,
+                log_end=offset_and_epoch_from_wire(wire.log_end)
+                if wire.HasField("log_end")
+                else None,
             )
         case pb.BeginQuorumEpochResponse():
             return BeginQuorumEpochResponse(refusal=refusal, epoch=epoch, leader=leader)

@@ -14,8 +14,10 @@ from controller.server.controller_service import isr_result
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.ids import NodeId, Offset
 from klamm.metadata.strays import is_foreign
+from klamm.rpc import check_ins
 from klamm.rpc.status import ConnectionLostError
 from klamm.v1 import controller_pb2 as pb
+from klamm.v1.quorum_pb2 import CheckInRequest, CheckInResponse
 from tests.sim.brokers.controllers import LeaseHeldError
 from tests.sim.brokers.network import CONTROLLERS
 from tests.sim.brokers.quorum import Pings, SimController
@@ -173,6 +175,19 @@ class SimClient:
                     return result
             await asyncio.sleep(SEARCH_S)
         raise UnreachableError("no controller is active")
+
+    async def check_in(self, address: str, request: CheckInRequest) -> CheckInResponse:
+        """As `QuorumService.CheckIn`. The claim is left to the quorum's simulator."""
+        world = self._world
+        controller = world.quorum.all[self.addresses.index(address)]
+        if request.may_wait:
+            await asyncio.sleep(check_ins.WAIT_MS / 1_000)
+        if not world.connects(self._broker, controller):
+            raise UnreachableError(f"{address} does not respond")
+        timestamp_ms = world.clock.wall_ms() + controller.clock_ahead_ms
+        return CheckInResponse(
+            responder_id=controller.id, timestamp_ms=timestamp_ms, voter_ids=CONTROLLERS
+        )
 
     async def open_session(self, _timeout_ms: int) -> _Stream:
         if self._has_failed:

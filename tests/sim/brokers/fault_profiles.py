@@ -16,7 +16,6 @@ from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, decode_saved
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.ids import NodeId
 from klamm.directory import META_PROPERTIES
-from klamm.metadata.image import MetadataImage
 from klamm.storage import checkpoint
 from klamm.storage.record_batch import iter_batches
 from klamm.storage.records import CorruptBatchError
@@ -69,12 +68,6 @@ def _size_below(data: bytes, offset: int) -> int:
         for header, _ in takewhile(lambda it: it[0].next_offset <= offset, iter_batches(data)):
             size += header.size_bytes
     return size
-
-
-def _leaders(image: MetadataImage) -> list[NodeId]:
-    """The brokers that lead some partition."""
-    leaders = {row.leader for topic in image.topics.by_id.values() for row in topic.partitions}
-    return [broker for broker in BROKERS if broker in leaders]
 
 
 def exchange_disks(one: SimBroker, other: SimBroker) -> None:
@@ -583,30 +576,15 @@ class UnawareLeaders(FaultProfile):
 
 
 class WrongYears(Disks):
-    """The clock of a broker that leads nothing is wrong by years. It is right again when the broker
-    is elected, so no record may expire."""
+    """The clocks of the brokers and of one controller are wrong by years. No record may expire."""
 
     KINDS = ("kill", "start", "start", "move", "step_clock", "step_clock", "step_clock")
-    WRONG_MS = -10 * YEAR_MS, YEAR_MS, YEAR_MS, YEAR_MS, 20 * YEAR_MS, 20 * YEAR_MS
-
-    def __init__(self, scenario: Scenario) -> None:
-        super().__init__(scenario)
-        check = self.world.controllers.on_written
-
-        def on_written() -> None:
-            for leader in _leaders(self.world.controllers.image):
-                self.world.brokers[leader].clock.ahead_ms = 0
-            check()
-
-        self.world.controllers.on_written = on_written
+    WRONG_MS = -10 * YEAR_MS, 0, YEAR_MS, YEAR_MS, 20 * YEAR_MS, 20 * YEAR_MS
 
     def _step_clock(self) -> None:
-        leaders = _leaders(self.world.controllers.image)
-        for broker in self.world.brokers.values():
-            # One that has not caught up with the metadata may still act as a leader.
-            is_current = broker.image.topics == self.world.controllers.image.topics
-            if broker.id not in leaders and (is_current or not broker.is_up):
-                broker.clock.ahead_ms = self.world.rng.choice(self.WRONG_MS)
+        """The controller shares its machine with the broker."""
+        super()._step_clock()
+        self.world.quorum.all[0].clock_ahead_ms = self.world.brokers[BROKERS[0]].clock.ahead_ms
 
 
 class Blackouts(RecordFaults):

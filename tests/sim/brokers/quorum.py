@@ -41,6 +41,7 @@ class SimController:
     def __init__(self, world: "BrokersWorld", place: NodeId) -> None:
         self.id = place
         self.is_up = self.leads = False
+        self.clock_ahead_ms = 0
         self._world = world
         self._life = 0
         self.start()

@@ -426,3 +426,12 @@ class EarlyRetries(Records):
         super().__init__(world)
         for producer in self.producers:
             producer.is_impatient = True
+
+
+class StampedByBrokers(Records):
+    """The records have log append times, so a leader whose clock is behind accepts them."""
+
+    topics: ClassVar[Mapping[str, Mapping[str, str]]] = {
+        name: {**configs, "message.timestamp.type": "LogAppendTime"}
+        for name, configs in Records.topics.items()
+    }

@@ -64,7 +64,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "leaders": (records.EarlyRetries, fault_profiles.Leaders),
     "successors": (records.Records, fault_profiles.Successors),
     "blackouts": (records.Records, fault_profiles.Blackouts),
-    "wrong years": (records.Records, fault_profiles.WrongYears),
+    "wrong years": (records.StampedByBrokers, fault_profiles.WrongYears),
     "power failures": (power_failures.PowerFailures, power_failures.Outlets),
     "released version": (power_failures.PowerFailures, power_failures.ReleasedOutlets),
     "power after changes": (aftermaths.Changing, aftermaths.PowerAfterChanges),

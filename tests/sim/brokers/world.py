@@ -293,6 +293,8 @@ class FaultProfile:
         world.network.cuts.clear()
         world.quorum.is_away = False
         world.threads.stalls.clear()
+        for controller in world.quorum.all:
+            controller.clock_ahead_ms = 0
         for broker in world.brokers.values():
             broker.spare()
             broker.is_supervised = True

@@ -10,6 +10,8 @@ clients.py     proposals and reads, and the check that their history is lineariz
 machine.py     the state machine: a few registers
 snapshots.py   snapshots, which are written at random offsets and downloaded in chunks
 members.py     changes of the voters
+broker.py      a broker that claims how far it has applied the log
+rollbacks.py   starts voters on old copies of their disks
 faults.py      which faults may happen in a run, drawn from its seed or given by a profile
 fault_schedule.py  causes these faults
 lasting.py     faults that do not end, and the progress that there must be meanwhile

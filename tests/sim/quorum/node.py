@@ -123,6 +123,7 @@ class Node:
             election_timeout_ms=world.faults.election_timeout_ms,
             fetch_timeout_ms=world.faults.fetch_timeout_ms,
             fetch_bytes_max=world.faults.fetch_bytes_max,
+            restart_wait_ms=world.restart_wait_ms or 0,
         )
 
     @property

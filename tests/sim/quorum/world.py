@@ -14,12 +14,14 @@ from functools import partial
 from hashlib import blake2b
 from operator import itemgetter
 
+from controller.raft.claims import RESTART_WAIT_MS
 from controller.raft.effects import Effect
 from controller.raft.events import Event
 from controller.raft.messages import Response
 from controller.raft.state import SavedState
 from klamm.common.ids import Offset, OffsetAndEpoch
 from tests.sim.chance import exponential
+from tests.sim.quorum.broker import Broker
 from tests.sim.quorum.clients import Clients
 from tests.sim.quorum.fault_schedule import FaultSchedule
 from tests.sim.quorum.faults import Faults, of_seed
@@ -59,6 +61,9 @@ class QuorumWorld:
     look_at_trust = True
     """Check that nodes which are recovering lost data neither vote nor stand for election. Like
     `look_at_votes`, it can be turned off."""
+    restart_wait_ms: int | None = None
+    """By default, the real value with even seeds. Without the wait, elections follow crashes more
+    closely, which other bugs need."""
 
     def __init__(
         self,
@@ -82,6 +87,8 @@ class QuorumWorld:
         self.answers: dict[tuple[int, int, int], Callable[[Response], None]] = {}
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
+        if self.restart_wait_ms is None:
+            self.restart_wait_ms = 0 if seed % 2 else RESTART_WAIT_MS
         self.network = Network(self.rng, self.faults, self.after)
         self.invariants = Invariants()
         self.clients = Clients(self)
@@ -92,6 +99,7 @@ class QuorumWorld:
         self.last: list[deque[Happening]] = [deque(maxlen=EVENTS_KEPT) for _ in self.nodes]
         self.fault_schedule = FaultSchedule(self)
         self.members = VoterChanges(self)
+        self.broker = Broker(self)
         self.peaceful = False
 
     # ── called by nodes ──────────────────────────────────────────────────────────────────────
@@ -201,6 +209,8 @@ class QuorumWorld:
         self.after(0, self._propose)
         self.after(0, self._read)
         self.members.go_on()
+        if self.restart_wait_ms:
+            self.broker.go_on()
         self._snapshot(write, self.faults.snapshot_every_ms)
         self._snapshot(trim, self.faults.trim_every_ms)
         self.until(self.trouble_ms)
