@@ -26,6 +26,7 @@ from broker.api.declaration import (
 from broker.groups.configs import limit_violation
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.request_limits import RESOURCES_MAX, TOTAL_CONFIGS_MAX
+from klamm.config.restore_keys import RESTORE_KEYS
 from klamm.metadata import replication, topic_names
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import ResourceType
@@ -98,7 +99,7 @@ async def replace(
         changes += [
             AlterableConfig(name=name, config_operation=_DELETE)
             for name in sorted(overrides)
-            if name not in values
+            if name not in values and name not in RESTORE_KEYS
         ]
         resources.append(
             AlterConfigsResource(

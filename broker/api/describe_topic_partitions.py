@@ -7,11 +7,12 @@ from broker import records_thread
 from broker.api.authorization import authorized_operations, is_authorized
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
-from broker.api.metadata_entries import INTERNAL_TOPICS, TopicEntryBuilder
+from broker.api.metadata_entries import TopicEntryBuilder
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.metadata.access import AclOperation, AclResourceType
 from klamm.metadata.image import MetadataImage, PartitionImage
+from klamm.metadata.topic_names import INTERNAL_TOPICS
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.describe_topic_partitions import (
     Cursor,

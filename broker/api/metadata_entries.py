@@ -3,13 +3,12 @@
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
+from klamm.metadata.topic_names import INTERNAL_TOPICS
 from klamm.protocol.messages.metadata import (
     MetadataResponseBroker,
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-
-INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state"})
 
 _NO_LISTENER_ERROR_VERSION = 6
 """Earlier versions return LEADER_NOT_AVAILABLE instead of LISTENER_NOT_FOUND."""

@@ -7,6 +7,7 @@ from klamm.common.ids import NodeId
 from klamm.common.persistent_map import Map
 from klamm.config import dynamic_keys
 from klamm.config.topic import TopicConfig
+from klamm.metadata import pause
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import ResourceType
 
@@ -20,6 +21,7 @@ class TopicConfigs:
     def __init__(self, me: NodeId, static_defaults: TopicConfig) -> None:
         """`static_defaults` holds the defaults from the broker's properties. Dynamic cluster
         defaults take precedence."""
+        self._me = me
         self._resources = (ResourceType.BROKER, ""), (ResourceType.BROKER, str(me))
         # The controllers cannot see this broker's file, and both must use the same minimum.
         self._static_defaults = replace(static_defaults, min_insync_replicas=None)
@@ -38,6 +40,8 @@ class TopicConfigs:
 
     def get(self, topic: str, image: MetadataImage) -> TopicConfig:
         settings = image.config(ResourceType.TOPIC, topic)
+        if paused := pause.overrides(image, topic, self._me):
+            settings = settings.update(paused)
         config = self._effective.get(settings)
         if config is None:
             if len(self._effective) >= CACHED_CONFIGS_MAX:

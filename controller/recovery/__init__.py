@@ -5,6 +5,7 @@
     new_quorum  makes the chosen controller the only voter of a new quorum
     restore     creates a new data directory from a backup or a snapshot
     epoch_bump  raises epochs and ids, so that none is used a second time
+    distrust    keeps brokers from destroying records by outdated configs and leaders
 
 The controllers must be stopped, because these tools lock their data directories.
 """

@@ -16,6 +16,7 @@ from controller.recovery.restore import RestoreResult, restore
 from klamm.common.clock import SystemClock
 from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import format_uuid
+from klamm.config.restore_keys import PAUSE_NOTE
 from klamm.directory import DataDirectory, hold_lock
 from klamm.storage.files import SystemFiles
 
@@ -69,11 +70,7 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
             locks.callback(directory.close)
         report = asyncio.run(begin_new_quorum(files, comparison, SystemClock(), getpass.getuser()))
     if options.output == "json":
-        _print(
-            json.dumps(
-                {**description, "account": None if report is None else str(report)}, indent=2
-            )
-        )
+        _print(json.dumps({**description, **_outcome_json(report)}, indent=2))
     elif report is None:
         _print("Nothing was changed.")
     else:
@@ -81,6 +78,13 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
             f"Node {comparison.chosen.meta.node_id} is the only voter as of epoch "
             f"{comparison.new_epoch}. Its log continues at a much higher offset. Report: {report}"
         )
+        _print(PAUSE_NOTE)
+
+
+def _outcome_json(report: Path | None) -> dict[str, str | None]:
+    if report is None:
+        return {"account": None, "next_step": None}
+    return {"account": str(report), "next_step": PAUSE_NOTE}
 
 
 def _restore(options: argparse.Namespace, locks: ExitStack) -> None:
@@ -101,6 +105,8 @@ def _restore(options: argparse.Namespace, locks: ExitStack) -> None:
         f"voter of {meta.cluster_id} as of epoch {result.epoch + 1}. Its log continues at offset "
         f"{result.end.offset}."
     )
+    _print("A partition with several replicas gets a leader once all their brokers are running.")
+    _print(PAUSE_NOTE)
 
 
 def _restore_json(result: RestoreResult) -> dict[str, Any]:
@@ -115,6 +121,7 @@ def _restore_json(result: RestoreResult) -> dict[str, Any]:
         "new_epoch": result.epoch + 1,
         "from_cluster_id": None if origin is None else origin.cluster_id,
         "taken_timestamp_ms": None if origin is None else origin.taken_ms,
+        "next_step": PAUSE_NOTE,
     }
 
 

@@ -1,7 +1,7 @@
 """Makes a surviving controller the only voter of a new quorum.
 
     1. Replay the log, and write the state to a snapshot with a temporary name: with raised epochs
-       (`epoch_bump`), and with this controller as the only voter.
+       (`epoch_bump`), retention paused (`distrust`), and this controller as the only voter.
     2. Write a report, quorum-recovery-EPOCH.json.
     3. Write the new epoch to quorum-state.
     4. Rename the snapshot.
@@ -19,6 +19,7 @@ from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import SaveQuorumState
 from controller.recovery.compare import Comparison
+from controller.recovery.distrust import with_expiry_paused
 from controller.recovery.epoch_bump import bump_epochs
 from klamm.common.clock import Clock
 from klamm.common.errors import KlammError, StartError, StorageError, UnknownRecordError
@@ -77,7 +78,7 @@ async def _snapshot(
     loader = await _replay(store)
     if loader.end.offset != comparison.chosen.end_offset:
         raise StartError(f"The log now ends at {loader.end.offset}. Nothing was changed.")
-    image = bump_epochs(loader.image, clock.wall_ms(), random_uuid())
+    image = bump_epochs(with_expiry_paused(loader.image), clock.wall_ms(), random_uuid())
     batches = encode_snapshot(
         image,
         comparison.new_voters,

@@ -25,6 +25,7 @@ from klamm.config.keys import (
     field_name,
     size_violation,
 )
+from klamm.config.restore_keys import RESTORE_KEYS
 from klamm.config.settings import (
     ALL_KEYS,
     HIDDEN,
@@ -87,7 +88,7 @@ _TOPIC_KEYS = {broker_key: key for key, broker_key in BROKER_SYNONYMS.items()}
 
 def key_of(name: str) -> ConfigKey | None:
     """The definition of a broker key; None if it is unknown."""
-    return ALL_KEYS.get(name) or THROTTLES.get(name)
+    return ALL_KEYS.get(name) or THROTTLES.get(name) or RESTORE_KEYS.get(name)
 
 
 def is_sensitive(key: ConfigKey | None) -> bool:
@@ -130,7 +131,7 @@ def with_overrides(defaults: TopicConfig, *overrides: Mapping[str, str]) -> Topi
 def violation(values: Mapping[str, str], *, for_all: bool) -> str | None:
     """Return why a request cannot set these values on one broker, or `for_all` brokers, in Kafka's
     words. None if it can."""
-    read_only = [name for name in values if not is_dynamic(name)]
+    read_only = [name for name in values if not is_dynamic(name) or name in RESTORE_KEYS]
     if read_only:
         return f"Cannot update these configs dynamically: [{', '.join(read_only)}]"
     for name, text in values.items():

@@ -6,6 +6,7 @@ from klamm.config.client_metrics_keys import CLIENT_METRICS_KEYS
 from klamm.config.dynamic_keys import DYNAMIC_KEYS
 from klamm.config.group_keys import GROUP_KEYS
 from klamm.config.keys import ConfigKey, KeyTable, Kind, Scope
+from klamm.config.restore_keys import RESTORE_KEYS
 from klamm.config.settings import ALL_KEYS
 from klamm.config.sources import variable_of_key
 from klamm.config.throttles import THROTTLES
@@ -87,6 +88,8 @@ def _dynamic_keys() -> str:
         f"These keys can be changed: {with_effect}.\n\n"
         "The rates of [replication quotas](../how-to/manage-partitions.md#throttle-a-move) can be "
         f"set only in this way:\n\n{rates}\n"
+        "A [restore or recovery](../how-to/back-up-and-recover.md#resume-retention) sets these "
+        f"keys, which you can only delete:\n\n{_markdown_table(list(RESTORE_KEYS.values()))}\n"
         "`min.insync.replicas` can be set only for all brokers. Its value in a file counts only on "
         "the controllers, and only when the cluster is first started. "
         "`unclean.leader.election.enable` has an effect only if it is set for all brokers.\n\n"

@@ -10,6 +10,7 @@
     access_codec       encodes the records for ACLs and credentials
     quotas             finds the quota that applies to a client
     backup             reads backups
+    pause              the configs that are paused after a restore
     strays             detects a broker log directory that the controllers do not recognize
     assignment_counts  detects metadata that is missing assignments that a broker has seen
     topic_names        validates topic names

@@ -2,6 +2,8 @@
 
 import re
 
+INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state"})
+
 NAME_CHARACTERS_MAX = 249
 METADATA_TOPIC = "__cluster_metadata"
 """Kafka's name for the metadata log."""

@@ -414,6 +414,7 @@ class DescribeClusterResponse(_message.Message):
     WRITABLE_PARTITION_COUNTS_FIELD_NUMBER: _builtins.int
     MISSING_BROKER_IDS_FIELD_NUMBER: _builtins.int
     NON_PREFERRED_LEADER_COUNT_FIELD_NUMBER: _builtins.int
+    IS_EXPIRY_PAUSED_FIELD_NUMBER: _builtins.int
     topic_count: _builtins.int
     """Number of topics."""
     partition_count: _builtins.int
@@ -426,6 +427,10 @@ class DescribeClusterResponse(_message.Message):
     """Number of partitions that have a leader, but too few in-sync replicas for acks=all writes."""
     non_preferred_leader_count: _builtins.int
     """Number of partitions that have a leader other than their preferred replica."""
+    is_expiry_paused: _builtins.bool
+    """Whether retention, compaction and the expiry of committed offsets are paused, as they are after
+    a restore or a quorum recovery until the broker config klamm.expiry.paused is deleted.
+    """
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset that the response reflects, and which controller responded."""
@@ -464,10 +469,11 @@ class DescribeClusterResponse(_message.Message):
         writable_partition_counts: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
         missing_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
         non_preferred_leader_count: _builtins.int = ...,
+        is_expiry_paused: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "controllers", b"controllers", "header", b"header", "missing_broker_ids", b"missing_broker_ids", "non_preferred_leader_count", b"non_preferred_leader_count", "offline_partition_count", b"offline_partition_count", "partition_count", b"partition_count", "topic_count", b"topic_count", "under_min_isr_partition_count", b"under_min_isr_partition_count", "under_replicated_partition_count", b"under_replicated_partition_count", "writable_partition_counts", b"writable_partition_counts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "controllers", b"controllers", "header", b"header", "is_expiry_paused", b"is_expiry_paused", "missing_broker_ids", b"missing_broker_ids", "non_preferred_leader_count", b"non_preferred_leader_count", "offline_partition_count", b"offline_partition_count", "partition_count", b"partition_count", "topic_count", b"topic_count", "under_min_isr_partition_count", b"under_min_isr_partition_count", "under_replicated_partition_count", b"under_replicated_partition_count", "writable_partition_counts", b"writable_partition_counts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

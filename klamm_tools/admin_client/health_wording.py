@@ -5,6 +5,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from klamm.common.formatting import format_count, join_names
+from klamm.config.restore_keys import PAUSE_NOTE
 from klamm.quorum_status.periodic_task import REPAIR_GUIDE
 from klamm.quorum_status.status import QuorumState, QuorumStatus
 from klamm_tools.admin_client.health import Answer, Health, Metadata, Writes
@@ -42,6 +43,11 @@ def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
             **asdict(health.tolerance),
         },
     }
+
+
+def cluster_notes(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[str]:
+    """Return the notes that follow the three answers."""
+    return [PAUSE_NOTE] * cluster.is_expiry_paused + imbalance(cluster, quorum)
 
 
 def imbalance(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[str]:

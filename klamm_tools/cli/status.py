@@ -146,7 +146,7 @@ async def _describe_cluster(
         "leader_id": quorum.leader.id,
         "epoch": quorum.epoch,
         "offset": cluster.header.offset,
-        **_quorum_json(quorum, health_wording.imbalance(cluster, quorum)),
+        **_quorum_json(quorum, health_wording.cluster_notes(cluster, quorum)),
         "brokers": [
             {
                 **broker_json(broker),
@@ -156,6 +156,7 @@ async def _describe_cluster(
             }
             for broker in cluster.brokers
         ],
+        "expiry_paused": cluster.is_expiry_paused,
         "topics": cluster.topic_count,
         "partitions": cluster.partition_count,
         "offline_partitions": cluster.offline_partition_count,
@@ -194,7 +195,13 @@ def _without_description(
         ]
         or None,
         **dict.fromkeys(
-            ("topics", "partitions", "offline_partitions", "under_replicated_partitions")
+            (
+                "expiry_paused",
+                "topics",
+                "partitions",
+                "offline_partitions",
+                "under_replicated_partitions",
+            )
         ),
     }
 

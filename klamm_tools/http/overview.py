@@ -49,7 +49,7 @@ def describe(
     # An election ends before a request fails, so a short one needs no explanation.
     is_outage = failure is not None and leader is None
     notes = _outage_notes(quorum) if is_outage else wording.notes(quorum)
-    broker_notes = health_wording.imbalance(cluster, quorum) if is_current else []
+    broker_notes = health_wording.cluster_notes(cluster, quorum) if is_current else []
     if is_outage:
         broker_notes = [BROKERS_UNKNOWN]
     topics = () if report is None else report.described_topics

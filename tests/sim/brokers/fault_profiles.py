@@ -581,6 +581,10 @@ class WrongYears(Disks):
     KINDS = ("kill", "start", "start", "move", "step_clock", "step_clock", "step_clock")
     WRONG_MS = -10 * YEAR_MS, 0, YEAR_MS, YEAR_MS, 20 * YEAR_MS, 20 * YEAR_MS
 
+    def __init__(self, scenario: Scenario) -> None:
+        super().__init__(scenario)
+        self._step_clock()  # Only the oldest segments can expire.
+
     def _step_clock(self) -> None:
         """The controller shares its machine with the broker."""
         super()._step_clock()

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from broker.replica.partition import Partition
 from controller.active.id_allocator import ProducerIdAllocator
-from controller.recovery import epoch_bump
+from controller.recovery import distrust, epoch_bump
 from klamm.common.ids import NodeId
 from klamm.metadata.image import MetadataImage
 from klamm.storage.records import NewRecord
@@ -21,6 +21,8 @@ FIRST_RESTORE_MS = 1_800_000_000_000
 RESTORE_INTERVAL_MS = 3_600_000
 DAY_MS = 86_400_000
 PARTITIONS_MAX = 4
+RECOVERIES = 0.3
+"""The share of restores that keep the leaders, as a quorum recovery does."""
 KEEPS_RUNNING = 0.2
 """The share of brokers that nobody stops for a restore."""
 
@@ -122,6 +124,8 @@ class Restores(Mismatches):
                 broker.end()
         now_ms = next(self._restore_times_ms)
         history_id = UUID(int=rng.getrandbits(128))
+        if rng.random() >= RECOVERIES:
+            backup = distrust.without_leaders(backup)
         await self._go_back_to(epoch_bump.bump_epochs(backup, now_ms, history_id))
         for node_id in rng.sample(BROKERS, rng.randint(1, len(BROKERS))):
             await self._start(self.world.brokers[node_id])
