@@ -7,7 +7,7 @@ Clients' timestamps are checked against the broker's own clock alone. Otherwise,
 are behind would make it reject writes.
 """
 
-from broker.control.agreed_time import AgreedTime
+from broker.agreed_time import AgreedTime
 from klamm.common.clock import Clock
 
 TOLERANCE_MS = 1_000

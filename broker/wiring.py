@@ -16,10 +16,10 @@ from typing import Protocol
 
 from broker import peers
 from broker.advanced_clock import AdvancedClock
+from broker.agreed_time import AgreedTime
 from broker.api.context import BrokerServices
 from broker.api.list_offsets import offset_for_consumer
 from broker.control import initial_topics
-from broker.control.agreed_time import AgreedTime
 from broker.control.check_ins import CheckIns
 from broker.control.directory_guard import DirectoryGuard
 from broker.control.dynamic_config import DynamicConfigPublisher

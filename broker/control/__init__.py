@@ -3,7 +3,6 @@
     session                registers, sends heartbeats, and requests unfencing and shutdown
     lease                  decides from heartbeat responses when a leader may acknowledge writes
     check_ins              tells every controller what is applied, and asks for its time
-    agreed_time            works out the time on which a majority of the voters agree
     metadata_subscription  fetches the metadata log ──▶ MetadataLoader ──▶ publishers
     snapshots              downloads a metadata snapshot
     publications           applies metadata changes in order, splitting large ones into steps

@@ -10,7 +10,7 @@ The call fails when its controller stops, so a restarted controller hears from t
 import asyncio
 from collections.abc import Callable
 
-from broker.control.agreed_time import AgreedTime, Reading
+from broker.agreed_time import AgreedTime, Reading
 from klamm import node
 from klamm.common.clock import Clock
 from klamm.common.errors import KlammError

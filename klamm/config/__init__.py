@@ -19,6 +19,7 @@ Later sources override earlier ones: file, environment, --override.
     node_keys, broker_keys, controller_keys, security_keys, share_keys    the keys of nodes
     topic_keys, group_keys, client_metrics_keys    the keys of topics, groups and subscriptions
     dynamic_keys              the keys that can be changed while brokers run
+    restore_keys              the key that pauses expiry after a restore
     throttles                 the keys of replication quotas, and their values
     kafka_keys                Kafka's keys that are accepted, but have no effect
     reference                 generates docs/reference/configuration.md

@@ -10,6 +10,7 @@ error_descriptions    Kafka's descriptions of error codes, from error_codes.tsv
 producer_consumer    Klamm's producer and consumer, with confluent-kafka
 librdkafka    converts the configuration of Java clients to librdkafka's
 health        decides whether a cluster is healthy; `health_wording` describes the result
+clock_notes   names wrong clocks and stalled expiry
 min_insync    how many in-sync replicas a partition needs
 reachability  explains why a cluster cannot be reached
 same_cluster  pairs broker addresses with the identity of the cluster expected there

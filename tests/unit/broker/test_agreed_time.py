@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.control.agreed_time import FRESH_MS, AgreedTime, Reading
+from broker.agreed_time import FRESH_MS, AgreedTime, Reading
 from broker.data_clock import TOLERANCE_MS, DataClock
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 from tests.clock import FakeClock
