@@ -349,6 +349,9 @@ class Quorum:
         why = why_no_leader(
             voters, missing, self.leader_in_lower_epoch, has_log=has_log, foreign=foreign
         )
+        return self._with_blocking_claim(why, voters)
+
+    def _with_blocking_claim(self, why: NoLeader, voters: Sequence[Peer]) -> NoLeader:
         return with_blocking_claim(why, self._driver.state, voters, self._clock.monotonic_ms())
 
     @property

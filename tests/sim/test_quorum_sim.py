@@ -12,6 +12,7 @@ import pytest
 from controller import raft
 from tests.sim.chance import exponential
 from tests.sim.planting import planted
+from tests.sim.quorum import rollbacks
 from tests.sim.quorum.failover import Failovers, measure
 from tests.sim.quorum.faults import PROFILES, Faults, of_seed
 from tests.sim.quorum.mutants import MUTANTS
@@ -137,3 +138,8 @@ def test_leadership_is_transferred_in_spite_of_faults() -> None:
         world.run(15_000)
         handed_over += world.clients.handed_over
     assert handed_over > 2
+
+
+def test_voters_on_old_disks_lose_nothing_that_a_broker_has_applied() -> None:
+    restarts_ms = [ms for seed in range(10) for ms in rollbacks.run_seed(seed).restart_ms]
+    assert sorted(restarts_ms)[len(restarts_ms) // 2] < 100, "all voters answer, so nobody waits"

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from controller.plan.producer_ids import IDS_PER_MS
+from controller.recovery.distrust import with_expiry_paused
 from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs
 from klamm.common.ids import EPOCH_JUMP
 from klamm.metadata.backup import read
@@ -144,7 +145,7 @@ def _check_same(nodes: Nodes, root: Path, taken: dict[str, Any], before: dict[st
     assert history_id not in {broker.history_id for broker in first.brokers.values()}
     restored_ms = again.next_producer_id // IDS_PER_MS
     assert again == replace(
-        bump_epochs(first, restored_ms, history_id), provenance=again.provenance
+        bump_epochs(with_expiry_paused(first), restored_ms, history_id), provenance=again.provenance
     )
 
 

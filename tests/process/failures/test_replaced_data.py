@@ -11,6 +11,8 @@ import pytest
 
 from controller.plan.producer_ids import BLOCK_IDS
 from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_NODE
+from klamm.config.restore_keys import RESUME_COMMAND
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
 from tests.process.producer_ids import request_producer_ids
@@ -105,6 +107,61 @@ def test_a_backup_that_is_restored_twice_costs_no_records(cluster: Running, tmp_
     run(cluster, "produce", "grown", "--partition", "0", typed="one date\n")
     expected = [*ORDERS, "one plum", "one fig", "one nut", "one date"]
     assert sorted(cluster.records("grown")) == sorted(expected)
+
+
+def test_a_restore_applies_neither_old_configs_nor_old_leaders(
+    cluster: Running, tmp_path: Path
+) -> None:
+    backup = tmp_path / "monday.backup"
+    for topic in ("kept", "freed"):
+        create(cluster, topic, "1:2")
+    run(cluster, "metadata", "backup", str(backup))
+    cluster.stop("broker-1")
+    cluster.produce("kept", "one plum")
+    cluster.stop("broker-2")
+    restore(cluster, backup)
+    cluster.start_node("broker-1")
+    assert cluster.topics("kept")[0].partitions[0].leader_id == NO_NODE
+    cluster.start_node("broker-2")
+    cluster.wait_in_sync(PROCESSES_S)
+    change = ("--alter", "--topic", "freed", "--add-config", "retention.ms=60000")
+    admin(cluster, "kafka-configs", *change)
+    cluster.advance(days=8)
+    assert (cluster.records("kept"), cluster.records("freed")) == ([*ORDERS, "one plum"], [])
+    assert RESUME_COMMAND in " ".join(run(cluster, "status").split())
+    admin(cluster, "kafka-configs", *RESUME_COMMAND.split()[3:])
+    assert json.loads(run(cluster, "status", "-o", "json"))["expiry_paused"] is False
+    cluster.advance(days=8)
+    assert cluster.records("kept") == []
+
+
+def test_an_older_copy_elects_no_leader_that_lacks_what_a_broker_has_applied(
+    tmp_path: Path,
+) -> None:
+    with running(tmp_path / "dir", brokers=1, secure=False) as cluster:
+        leader = cluster.active_controller()
+        rolled_back, absent = (name for name in cluster.controllers if name != leader)
+        disk = data_directory(cluster, rolled_back)
+        cluster.stop(rolled_back)
+        copy = shutil.copytree(disk, disk.with_name("copy"))
+        cluster.start_node(rolled_back)
+        cluster.stop(absent)
+        create(cluster, "orders", "1")
+        for name in (leader, rolled_back):
+            cluster.kill(name)
+        shutil.rmtree(disk)
+        copy.rename(disk)
+        for name in (rolled_back, absent):  # Neither becomes ready without a leader.
+            cluster.do(cluster.cluster.node(name).start())
+
+        def names_the_claim() -> bool:
+            _, output, _ = klamm("status", "--dir", str(cluster.directory))
+            return "broker 1 has applied the metadata log" in " ".join(output.lower().split())
+
+        until(names_the_claim, "the reason why there is no leader")
+        cluster.start_node(leader)
+        cluster.wait_in_sync(PROCESSES_S)
+        assert cluster.records("orders") == ORDERS
 
 
 def test_an_older_copy_of_the_controllers_disk_deletes_nothing(cluster: Running) -> None:

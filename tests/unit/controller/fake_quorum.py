@@ -24,7 +24,7 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.quorum_status.reasons import NoVote
+from klamm.quorum_status.reasons import NoLeader, NoVote
 from klamm.rpc.status import CompactedError
 from klamm.storage.epochs import EpochChain
 from klamm.storage.record_batch import build_batch, iter_batches
@@ -167,6 +167,9 @@ class FakeQuorum(Quorum):
             raise NotControllerError(self.leader, self.epoch)
         if self.is_cut_off:
             raise UnreachableError("no majority confirms the leader")
+
+    def _with_blocking_claim(self, why: NoLeader, voters: object) -> NoLeader:
+        return why
 
     def read_committed(self, start_offset: Offset, max_bytes: int) -> bytes:
         if start_offset < self.log_start_offset:

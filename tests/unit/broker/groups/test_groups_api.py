@@ -12,7 +12,8 @@ from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.groups.group_records import CommittedOffset, TopicIdentity
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.metadata.records import RemoveTopicRecord
+from klamm.config.restore_keys import EXPIRY_PAUSED
+from klamm.metadata.records import ConfigRecord, RemoveTopicRecord, ResourceType
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
 from klamm.protocol.messages.describe_groups import DescribeGroupsRequest
@@ -344,6 +345,14 @@ async def test_offsets_expire(one: OneBroker) -> None:
         while await committed(one) != [(0, 5, "m"), (1, -1, "")]:
             await asyncio.sleep(0.001)
     looking.cancel()
+
+
+async def test_no_offset_expires_after_a_restore_until_the_pause_ends(one: OneBroker) -> None:
+    await commit(one, 4, retention_time_ms=0)
+    for paused, offset in (("true", 5), (None, -1)):
+        one.metadata.write(ConfigRecord(ResourceType.BROKER, "", EXPIRY_PAUSED, paused))
+        await one.groups.expire_now()
+        assert (await committed(one))[1][1] == offset
 
 
 def offset_of_t(one: OneBroker, offset: int) -> CommittedOffset:

@@ -15,6 +15,7 @@ from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.startup_recovery import METADATA_LOG, RESTORING
 from controller.quorum.disk.store import LogStore
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
+from controller.recovery.distrust import with_expiry_paused, without_leaders
 from controller.recovery.restore import restore
 from klamm.common.errors import StartError
 from klamm.common.ids import (
@@ -51,8 +52,11 @@ async def test_the_restored_state_is_the_same_with_one_voter() -> None:
     assert voters_of(partial(store.snapshots.read, NEW_ID)).ids == (9,)
     restored = store.snapshots.read(NEW_ID, 0, store.snapshots.size(NEW_ID))
     store.close()
-    assert _image(restored, NEW_ID) == bumped(_image(data, ID))
-    assert _image(restored, NEW_ID).configs == _image(data, ID).configs != EMPTY.configs
+    backup = _image(data, ID)
+    assert _image(restored, NEW_ID) == bumped(without_leaders(with_expiry_paused(backup)))
+    assert backup.configs != EMPTY.configs
+    for resource, config in backup.configs.items():
+        assert config.items() <= _image(restored, NEW_ID).configs[resource].items()
     with pytest.raises(StartError, match="already"):
         await restore(files, SOURCE, NEW, FakeClock())
 
