@@ -1,5 +1,8 @@
 """Errors are converted to gRPC statuses and back."""
 
+from base64 import b64encode
+from urllib.parse import quote
+
 import grpc
 import grpc.aio
 import pytest
@@ -91,7 +94,26 @@ def test_a_refusal_names_the_leader_and_its_address() -> None:
 def test_the_details_of_many_errors_are_limited() -> None:
     back = convert(BadRequestError({f"topics[{row}]": "bad" for row in range(1_000)}))
     assert isinstance(back, BadRequestError)
-    assert len(back.violations) == status.VIOLATIONS_MAX
+    *listed, rest = back.violations.items()
+    assert listed[0] == ("topics[0]", "bad")
+    assert rest == ("…", f"{1_000 - len(listed)} more are invalid")
+
+
+@pytest.mark.parametrize("text", ["x", "x" * 300, "%" * 9_000, "😀" * 9_000], ids=len)
+def test_a_status_fits_the_trailers_that_any_client_accepts(text: str) -> None:
+    for error in (
+        BadRequestError({f"{row}{text}": text for row in range(1_000)}),
+        ApiError(ErrorCode.INVALID_CONFIG, text),
+        OverloadedError(text),
+    ):
+        sent = status.to_status(error)
+        assert len(quote(sent.message)) + len(b64encode(sent.SerializeToString())) < 7_800
+        assert text[0] in str(convert(error))
+
+
+def test_an_unresolved_name_suggests_the_other_resolver() -> None:
+    error = UnreachableError("UNAVAILABLE: DNS resolution failed for nas.local:9093")
+    assert "GRPC_DNS_RESOLVER=native" in status.problem(error)
 
 
 def test_long_messages_are_cut() -> None:
