@@ -86,6 +86,8 @@ def describe_log_dirs(
         if partition.is_usable and (requested is None or (name.topic, name.partition) in requested):
             topics.setdefault(name.topic, []).append(_describe_partition(partition))
     usable_bytes, total_bytes = services.replicas.disk_space()
+    if not total_bytes:  # The file system reports no size.
+        usable_bytes = total_bytes = -1
     topic_results = [
         DescribeLogDirsTopic(name=name, partitions=topics[name]) for name in sorted(topics)
     ]

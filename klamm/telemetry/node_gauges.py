@@ -23,8 +23,7 @@ def update(directory: Path, *, is_ready: bool, expiries_s: Mapping[str, float]) 
     try:
         free_bytes, size_bytes = SystemFiles().disk_space(directory)
     except OSError:
-        metrics.DISK_FREE_BYTES.set(math.nan)
-        metrics.DISK_SIZE_BYTES.set(math.nan)
-    else:
-        metrics.DISK_FREE_BYTES.set(free_bytes)
-        metrics.DISK_SIZE_BYTES.set(size_bytes)
+        free_bytes = size_bytes = 0
+    # Some file systems report no size. That is unknown, not full.
+    metrics.DISK_FREE_BYTES.set(free_bytes if size_bytes else math.nan)
+    metrics.DISK_SIZE_BYTES.set(size_bytes or math.nan)

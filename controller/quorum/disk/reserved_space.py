@@ -4,6 +4,7 @@ If the log filled the disk, the voter could neither save a vote nor write the sn
 let it delete old segments. Log appends therefore fail a little before the disk is actually full.
 """
 
+import sys
 from pathlib import Path
 
 from klamm.common.errors import NO_DESCRIPTOR, NoSpaceError
@@ -62,6 +63,8 @@ class ReservedSpace:
 
     def _free_bytes(self) -> int:
         free, total = self._files.disk_space(self._directory)
+        if not total:  # statvfs(3) allows that, and a tmpfs without a size does it.
+            return sys.maxsize
         return (
             free
             - min(RESERVE_BYTES_MAX, total // RESERVE_DIVISOR)

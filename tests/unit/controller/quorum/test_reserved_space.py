@@ -71,3 +71,11 @@ def test_deleted_files_make_space_at_once() -> None:
     files.remove(DIRECTORY / "ballast")
     assert not room.is_full()
     room.take(1)
+
+
+def test_a_file_system_that_reports_no_size_is_not_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    files, snapshots = disk(1 << 20)
+    monkeypatch.setattr(files, "disk_space", lambda _: (0, 0))
+    room = ReservedSpace(files, DIRECTORY, snapshots)
+    room.take(1_000)
+    assert not room.is_full()
