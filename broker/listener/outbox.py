@@ -7,7 +7,7 @@ memory only once, however slowly the client reads.
 Large reads from a log segment bypass memory altogether. Whenever the transport's buffer is empty,
 the kernel sends them straight from the file with `sendfile`. If the socket is full, the next few
 bytes go through the transport, which signals when there is room again. With TLS, the file is read
-in chunks so that it can be encrypted.
+in chunks so that it can be encrypted, and also if its file system lacks `sendfile`.
 """
 
 from collections import deque
@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Protocol
 
 from klamm.protocol.schema import Buffer, Outgoing
-from klamm.storage.files import FileSlice
+from klamm.storage.files import FileSlice, SendfileError
 
 JOINED_BYTES_MAX = 64 * 1024
 """Small buffers are joined up to this size, to save system calls."""
@@ -101,8 +101,11 @@ class Outbox:
         socket is full."""
         size = PIECE_BYTES_MAX
         if self.socket is not None:
-            self.waiting_bytes -= first.send(self.socket)
-            size = FULL_SOCKET_WRITE_BYTES
+            try:
+                self.waiting_bytes -= first.send(self.socket)
+                size = FULL_SOCKET_WRITE_BYTES
+            except SendfileError:
+                self.socket = None
         piece = first.read(size) if len(first) else b""
         if len(first):
             self._buffers.appendleft(first)

@@ -234,6 +234,13 @@ class Descriptor:
         os.close(self.number)
 
 
+_NO_SENDFILE = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP})
+
+
+class SendfileError(Exception):
+    """The file system cannot be the source of sendfile(2), like ZFS on some kernels."""
+
+
 class FileSlice:
     """A range of a file that is sent to a socket, if possible without copying it into this process.
 
@@ -278,6 +285,7 @@ class FileSlice:
         """Send as much as the socket accepts, directly from the file. Returns the number of bytes.
 
         Raises:
+            SendfileError: Nothing was sent; use `read`.
             OSError: The file cannot be read, or the socket is closed.
         """
         self._ask_guard()
@@ -290,6 +298,8 @@ class FileSlice:
         except OSError as error:
             if error.errno == errno.ENOTCONN:  # macOS reports this if the client is gone.
                 raise ConnectionResetError(errno.ECONNRESET, error.strerror) from error
+            if error.errno in _NO_SENDFILE:
+                raise SendfileError from error
             self._on_unreadable()
             raise
         self._check(sent, 1)

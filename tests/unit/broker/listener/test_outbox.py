@@ -91,3 +91,20 @@ def test_a_client_that_is_gone_is_no_fault_of_the_file(
         records.send(0)
     guard.on_unreadable.assert_not_called()
     file.close()
+
+
+@pytest.mark.parametrize("number", [errno.EINVAL, errno.ENOSYS])
+def test_a_file_system_without_sendfile_is_read_instead(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    monkeypatch.setattr(os, "sendfile", Mock(side_effect=OSError(number, os.strerror(number))))
+    data = os.urandom(2 * PIECE_BYTES_MAX)
+    file = SystemFiles().open(tmp_path / "log")
+    file.append(data)
+    outbox = Outbox()
+    outbox.socket = 0
+    outbox.put([file.slice(0, len(data))])
+    transport = Transport(outbox, 2 * len(data))
+    outbox.flush(transport)
+    assert transport.writes == [data[:PIECE_BYTES_MAX], data[PIECE_BYTES_MAX:]]
+    file.close()
