@@ -31,6 +31,12 @@ _LZ4_HEADER = bytes.fromhex("04224d18 60 40 82")
 """Magic number, version 1 with independent blocks of up to 64 KiB, and the checksum of both."""
 _LZ4_BLOCK_BYTES = 64 * 1024
 _LZ4_STORED_BIT = 1 << 31
+_LZ4_MAGIC = _LZ4_HEADER[:4]
+_LZ4_INDEPENDENT_BLOCKS = 0x20
+_LZ4_BLOCK_CHECKSUMS = 0x10
+_LZ4_CONTENT_SIZE = 0x08
+_LZ4_CONTENT_CHECKSUM = 0x04
+_LZ4_DICTIONARY = 0x01
 _FIRST_GUESS_BYTES_MIN = 4_096
 _FIRST_GUESS_RATIO = 4
 _OUTPUT_IS_FULL = "failed to write whole buffer"
@@ -88,6 +94,25 @@ def decompress(
             return _decompress_within(cramjam.lz4.decompress_into, data, limit)
         case Compression.ZSTD:
             return _decompress_within(cramjam.zstd.decompress_into, data, limit)
+
+
+def check_lz4_frame(data: bytes | memoryview) -> None:
+    """Check that Java can read what `decompress` can: one frame, with independent blocks.
+
+    Raises:
+        CompressionError.
+    """
+    if len(data) < len(_LZ4_HEADER) or data[:4] != _LZ4_MAGIC:
+        raise CompressionError("the LZ4 data does not begin with a frame")
+    flags = data[4]
+    if not flags & _LZ4_INDEPENDENT_BLOCKS or flags & _LZ4_DICTIONARY:
+        raise CompressionError("the LZ4 blocks must be independent, or Java cannot read them")
+    position = len(_LZ4_HEADER) + (8 if flags & _LZ4_CONTENT_SIZE else 0)
+    checksum_bytes = 4 if flags & _LZ4_BLOCK_CHECKSUMS else 0
+    while size := int.from_bytes(data[position : position + 4], "little") & ~_LZ4_STORED_BIT:
+        position += 4 + size + checksum_bytes
+    if position + 4 + (4 if flags & _LZ4_CONTENT_CHECKSUM else 0) != len(data):
+        raise CompressionError("the LZ4 data must be exactly one frame, or Java cannot read it")
 
 
 def _decompress_within(

@@ -47,7 +47,10 @@ async def list_topics(cluster: ClusterFromPath) -> Json:
 @routes.post("", status_code=201)
 async def create_topic(cluster: ClusterFromPath, topic: NewTopic) -> Json:
     """Create a topic."""
-    assignment = [brokers for _, brokers in sorted((topic.replicas_assignments or {}).items())]
+    by_partition = topic.replicas_assignments or {}
+    if set(by_partition) != set(range(len(by_partition))):
+        raise ValueError("replicas_assignments must number the partitions from 0, without gaps")
+    assignment = [brokers for _, brokers in sorted(by_partition.items())]
     created = await topics.create(
         cluster.client,
         topic.topic_name,

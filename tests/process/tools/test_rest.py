@@ -336,3 +336,10 @@ def test_a_reset_creates_the_initial_topics_again(rest: httpx.Client) -> None:
     assert rest.post(rest.base_url.join("/api/reset")).is_success
     assert rest.get("/topics/first").json()["partitions_count"] == 2
     assert rest.get("/topics/first/records").json()["data"] == []
+
+
+def test_partitions_are_not_renumbered(rest: httpx.Client) -> None:
+    body = {"topic_name": "gaps", "replicas_assignments": {"1": [1], "5": [1]}}
+    refusal = rest.post("/topics", json=body)
+    assert (refusal.status_code, "without gaps" in refusal.text) == (400, True)
+    assert rest.get("/topics/gaps").status_code == 404

@@ -4,6 +4,7 @@ import struct
 import tracemalloc
 from collections.abc import Awaitable, Callable, Sequence
 
+import lz4.frame
 import pytest
 from crc32c import crc32c
 from hypothesis import example, given, settings
@@ -13,7 +14,7 @@ from broker.api import produce
 from broker.api.context import ConnectionState
 from broker.replica.admission import InvalidRecordsError, prepare
 from broker.shares.reading import OriginalRecords
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 from klamm.config.topic import TopicConfig
 from klamm.protocol.api import ApiKey
@@ -228,3 +229,37 @@ async def test_trusted_clients_are_not_validated(replicas: Replicas, timestamp_t
         await error_code(replicas, raw_batch([b"\xff" * 40]), trusts_max_timestamp=True)
         == ErrorCode.NONE
     )
+
+
+def lz4_batch(frames: Callable[[bytes], bytes]) -> memoryview:
+    records = [raw_record(index, value=bytes(2_000)) for index in range(60)]
+    data = raw_batch(records, Compression.LZ4)[:HEADER_BYTES].tobytes() + frames(b"".join(records))
+    produced = bytearray(data)
+    struct.pack_into(">i", produced, 8, len(data) - 12)
+    struct.pack_into(">I", produced, 17, crc32c(data[21:]))
+    return memoryview(produced)
+
+
+def independent(data: bytes, **options: bool) -> bytes:
+    return lz4.frame.compress(data, block_linked=False, **options)
+
+
+@pytest.mark.parametrize("option", ["store_size", "block_checksum", "content_checksum"])
+@pytest.mark.parametrize("is_on", [False, True])
+def test_one_lz4_frame_with_independent_blocks_is_valid(option: str, is_on: bool) -> None:
+    produced = lz4_batch(lambda data: independent(data, **{option: is_on}))
+    assert prepare(produced, TopicConfig.effective({}), 0, trusts_max_timestamp=False) is produced
+
+
+@pytest.mark.parametrize(
+    "frames",
+    [lz4.frame.compress, lambda data: independent(data[:60_000]) + independent(data[60_000:])],
+    ids=["linked blocks", "two frames"],
+)
+def test_lz4_that_java_cannot_read_is_refused_but_stays_readable_once_stored(
+    frames: Callable[[bytes], bytes],
+) -> None:
+    produced = lz4_batch(frames)
+    with pytest.raises(ApiError, match="Java cannot read"):
+        prepare(produced, TopicConfig.effective({}), 0, trusts_max_timestamp=False)
+    assert len(list(walk_records(produced, LIMIT_BYTES))) == 60

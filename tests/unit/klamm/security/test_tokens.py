@@ -2,12 +2,17 @@
 
 import asyncio
 import hmac
+import http.client
+import json
 import threading
 from base64 import urlsafe_b64encode
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
+import jwt
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from klamm.config.security import OauthConfig
@@ -16,6 +21,7 @@ from klamm.security.tokens import Token, TokenError, TokenVerifier, token_of
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S
 from tests.unit.klamm.security.issuer import (
+    CLAIMS,
     DAY_S,
     EXPIRES_S,
     KEY,
@@ -134,6 +140,75 @@ async def test_an_unknown_key_does_not_delay_other_tokens(
         silent.set()
     with pytest.raises(TokenError):
         await made_up
+
+
+def entry(key: Any, algorithm: str, **fields: str) -> dict[str, Any]:
+    return {**jwt.get_algorithm_by_name(algorithm).to_jwk(key.public_key(), as_dict=True), **fields}
+
+
+@pytest.mark.parametrize(
+    ("key", "algorithm"),
+    [
+        (KEY, "RS512"),
+        (KEY, "PS256"),
+        (ec.generate_private_key(ec.SECP384R1()), "ES384"),
+        (ed25519.Ed25519PrivateKey.generate(), "EdDSA"),
+    ],
+)
+@pytest.mark.parametrize("header", [{}, {"kid": "one"}])
+async def test_kid_and_the_algorithm_of_a_key_are_optional(
+    verifier: TokenVerifier, tmp_path: Path, key: Any, algorithm: str, header: dict[str, str]
+) -> None:
+    keys = [entry(OTHER, "RS256", kid="one"), entry(key, algorithm, kid="one")]
+    (tmp_path / "keys.json").write_text(json.dumps({"keys": keys}))
+    token = jwt.encode({**CLAIMS, "iat": EXPIRES_S}, key, algorithm, header)
+    assert (await verifier.verify(token)).user == "alice"
+
+
+@pytest.mark.parametrize("fields", [{"alg": "RS256"}, {"use": "enc"}])
+async def test_a_key_signs_only_what_it_is_published_for(
+    verifier: TokenVerifier, tmp_path: Path, fields: dict[str, str]
+) -> None:
+    (tmp_path / "keys.json").write_text(json.dumps({"keys": [entry(KEY, "RS256", **fields)]}))
+    with pytest.raises(TokenError, match="no key for RS512"):
+        await verifier.verify(jwt.encode(CLAIMS, KEY, "RS512"))
+
+
+async def test_a_new_key_is_found_without_a_kid(
+    verifier: TokenVerifier, clock: FakeClock, tmp_path: Path
+) -> None:
+    await verifier.verify(signed())
+    (tmp_path / "keys.json").write_text(json.dumps({"keys": [entry(OTHER, "RS256")]}))
+    clock.now_ms += tokens.FETCH_AGAIN_MS
+    assert (await verifier.verify(jwt.encode(CLAIMS, OTHER, "RS256"))).user == "alice"
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        http.client.IncompleteRead(b"{"),
+        "[]",
+        '{"keys": 5}',
+        '{"keys": [5, {}, {"kty": "RSA", "n": 5, "e": []}, {"kty": "oct", "k": "YQ"}]}',
+        "[" * 100_000,
+    ],
+    ids=lambda response: str(response)[:12],
+)
+async def test_a_broken_response_is_like_an_outage(
+    verifier: TokenVerifier,
+    clock: FakeClock,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    response: str | Exception,
+) -> None:
+    await verifier.verify(signed())
+    (tmp_path / "keys.json").write_text(str(response))
+    fetch = Mock(side_effect=response if isinstance(response, Exception) else tokens._fetch)
+    monkeypatch.setattr(tokens, "_fetch", fetch)
+    clock.now_ms += 60_000
+    for _ in range(3):
+        assert (await verifier.verify(signed())).user == "alice"
+    assert fetch.call_count == 1
 
 
 def test_the_token_in_a_clients_message() -> None:
