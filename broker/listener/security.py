@@ -21,6 +21,7 @@ from klamm.config.security import ListenerSecurity, SaslConfig
 from klamm.metadata.access import ScramCredential, ScramUser
 from klamm.security import certificates
 from klamm.security.principals import PrincipalRules
+from klamm.security.subjects import subject_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +70,9 @@ def _identify_by_certificate(
 
     certificate = None if session is None else session.getpeercert(binary_form=True)
     if certificate is not None:
-        subject = x509.load_der_x509_certificate(certificate).subject.rfc4514_string()
+        subject = subject_of(x509.load_der_x509_certificate(certificate).subject)
         try:
-            client.on_authenticated(rules.principal(subject))
+            client.on_authenticated(*rules.principals(subject))
         except ApiError as error:
             raise ConnectionFault("unauthenticated", "-", error.message) from None
 

@@ -36,7 +36,8 @@ from klamm.metadata.image import MetadataImage
 from klamm.rpc.channel import BROKER_AGENT, broker_agent
 from klamm.rpc.status import BadRequestError
 from klamm.security.acls import WILDCARD, Acls, Authorizer, Requester
-from klamm.security.principals import ANONYMOUS, PrincipalRules
+from klamm.security.principals import ANONYMOUS, PrincipalRules, Principals
+from klamm.security.subjects import Subject, subject_of
 from klamm.security.tokens import TokenError, TokenVerifier, bearer
 from klamm.telemetry.logs import logger
 from klamm.v1 import admin_pb2 as admin
@@ -290,8 +291,8 @@ class CallAuthorizer:
             return None  # Health checks and reflection are open to all.
         if self._is_of_another_cluster(context) and not method.startswith(_CROSS_CLUSTER_METHODS):
             raise UnreachableError("the controller at this address belongs to a different cluster")
-        principal, valid_s = await self._principal(context)
-        requester = Requester(principal, _host(context.peer()))
+        user, valid_s = await self._principals(context)
+        requester = Requester(user.principal, _host(context.peer()), user.former_principal)
         if self._authorizer is None:
             self._accept(method, request, requester, context.peer())
             return Permit(valid_s)
@@ -416,8 +417,8 @@ class CallAuthorizer:
             f"no ACL allows it from {requester.host}",
         )
 
-    async def _principal(self, context: "Context") -> tuple[str, float | None]:
-        """Return the caller's principal, and for how many seconds it is valid (None: no limit)."""
+    async def _principals(self, context: "Context") -> tuple[Principals, float | None]:
+        """Return the caller's names, and for how many seconds they are valid (None: no limit)."""
         if self._tokens is not None:
             for key, value in context.invocation_metadata() or ():
                 if key == "authorization":
@@ -427,17 +428,17 @@ class CallAuthorizer:
                         why = f"the token in {key} was rejected: {error}"
                         raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
                     left_ms = token.expires_ms - self._clock.wall_ms()
-                    return f"User:{token.user}", max(0, left_ms) / 1_000
-        certificates = context.auth_context().get("x509_pem_cert")
-        return principal_of(self._rules, *certificates) if certificates else ANONYMOUS, None
+                    return Principals(f"User:{token.user}"), max(0, left_ms) / 1_000
+        (certificate,) = context.auth_context().get("x509_pem_cert") or (b"",)
+        return principals_of(self._rules, certificate), None
 
 
-def principal_of(rules: PrincipalRules, certificate: bytes) -> str:
-    """Return the principal for the first certificate in PEM data.
+def principals_of(rules: PrincipalRules, certificate: bytes) -> Principals:
+    """Return the user's names for the first certificate in PEM data, which may be empty.
 
-    Raises the same errors as `PrincipalRules.principal`.
+    Raises the same errors as `PrincipalRules.principals`.
     """
-    return rules.principal(_subject(certificate))
+    return rules.principals(_subject(certificate)) if certificate else Principals(ANONYMOUS)
 
 
 def _required_actions(
@@ -481,10 +482,10 @@ def _allows(authorizer: Authorizer, requester: Requester, action: Action) -> boo
 
 
 @lru_cache(1_024)
-def _subject(certificate: bytes) -> str:
+def _subject(certificate: bytes) -> Subject:
     from cryptography import x509
 
-    return x509.load_pem_x509_certificate(certificate).subject.rfc4514_string()
+    return subject_of(x509.load_pem_x509_certificate(certificate).subject)
 
 
 def _host(peer: str) -> str:

@@ -14,21 +14,22 @@ from klamm.config.listeners import normalize_address
 from klamm.config.security import AuthorizerConfig
 from klamm.metadata.access import AclOperation, AclResourceType
 from klamm.security.acls import Acls, Authorizer, Requester
+from klamm.security.principals import Principals
 
 
 class VoterRights:
     """Tracks each voter's principal, and checks ACL changes against those principals."""
 
     def __init__(
-        self, config: AuthorizerConfig, quorum: Quorum, own_principal: Callable[[], str]
+        self, config: AuthorizerConfig, quorum: Quorum, own_principals: Callable[[], Principals]
     ) -> None:
         """Start tracking the voters' principals.
 
-        `own_principal` returns the principal as which this controller authenticates to its peers.
+        `own_principals` returns the names under which this controller authenticates to its peers.
         """
         self._config = config
         self._quorum = quorum
-        self._own_principal = own_principal
+        self._own_principals = own_principals
         self._streams: dict[object, tuple[NodeId, Requester]] = {}
 
     def add_stream(self, node_id: NodeId, requester: Requester) -> Callable[[], object]:
@@ -72,8 +73,8 @@ class VoterRights:
             # since we may share a machine.
             hosts = {requester.host for _, requester in self._streams.values()}
             hosts.add("" if me.endpoint is None else normalize_address(me.endpoint.host))
-            principal = self._own_principal()
-            requesters[me.node_id] = {Requester(principal, host) for host in hosts}
+            principal, former = self._own_principals()
+            requesters[me.node_id] = {Requester(principal, host, former) for host in hosts}
         return requesters
 
     def _allowed(self, requesters: dict[NodeId, set[Requester]], acls: Acls) -> set[NodeId]:

@@ -13,7 +13,7 @@ Later sources override earlier ones: file, environment, --override.
     topic, security           the typed configuration of a topic, and of TLS, SASL and ACLs
     combined_mode             LOG_DIR/meta.properties of a node with both roles
     client                    reads the file of --command-config
-    properties, listeners, durations, initial_topics    parsers of files and values
+    properties, jaas, listeners, durations, initial_topics    parsers of files and values
 
     keys                      defines a key's type, default and allowed values, and parses them
     node_keys, broker_keys, controller_keys, security_keys, share_keys    the keys of nodes

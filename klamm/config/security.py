@@ -3,19 +3,14 @@
 ssl.* and sasl.* keys, for the listener or for all ──▶ ListenerSecurity ──▶ klamm/security
 """
 
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
+from klamm.config import jaas
 from klamm.config.listeners import Listener
 from klamm.config.node import protocol_map, setting_error
 from klamm.config.security_keys import MECHANISMS, TLS_VERSIONS
 from klamm.config.settings import Problems, Setting, Settings
-
-_JAAS_MODULE = re.compile(
-    r"\s*[\w.$]+\s+(?:required|requisite|sufficient|optional)\b(.*);\s*", re.DOTALL
-)
-_JAAS_OPTION = re.compile(r"""\s+([\w.$@-]+)\s*=\s*(?:"((?:\\.|[^"\\])*)"|'([^']*)'|([^\s"';]+))""")
 
 ANONYMOUS = "User:ANONYMOUS"
 """The principal of clients that have not authenticated."""
@@ -50,6 +45,8 @@ class TlsConfig:
     principal_rules: str
     super_users: frozenset[str]
     """Certificates with these subjects need not match any of the `principal_rules`."""
+    is_for_grpc: bool = False
+    """gRPC has a TLS library of its own, which can use fewer types of keys."""
 
     @property
     def has_identity(self) -> bool:
@@ -422,16 +419,7 @@ def _jaas(setting: Setting, problems: Problems) -> dict[str, str]:
     """The options of a JAAS login module: `org.apache.kafka…PlainLoginModule required a="b";`."""
     if not isinstance(setting.value, str) or not setting.value:
         return {}
-    module = _JAAS_MODULE.fullmatch(setting.value)
-    options = {}
-    rest = "" if module is None else module.group(1)
-    while match := _JAAS_OPTION.match(rest):
-        quoted = match.group(2)
-        single = match.group(3)
-        bare = match.group(4)
-        value = single or bare or "" if quoted is None else re.sub(r"\\(.)", r"\1", quoted)
-        options[match.group(1)] = value
-        rest = rest[match.end() :]
-    if module is None or rest.strip():
+    options = jaas.options_of(setting.value)
+    if options is None:
         problems.add(setting_error(setting, 'must be: MODULE required NAME="VALUE" …;'))
-    return options
+    return options or {}

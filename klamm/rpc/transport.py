@@ -15,6 +15,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from weakref import WeakKeyDictionary, WeakSet
 
 import grpc
@@ -67,7 +68,9 @@ class Transport:
         """
         self._config = config
         self.cluster_id = cluster_id
-        self._certificates = None if config is None else certificates.of(config)
+        self._certificates = (
+            None if config is None else certificates.of(replace(config, is_for_grpc=True))
+        )
         self._opened_with = WeakKeyDictionary[grpc.aio.Channel, tls.Material | None]()
         self._slow = WeakSet[grpc.aio.Channel]()
         self._failed_pings = Counter[str]()

@@ -7,5 +7,6 @@ jks           reads Java's JKS keystores
 handshake     explains why a TLS connection to a gRPC server failed
 scram         SCRAM password authentication
 tokens        verifies OAUTHBEARER tokens
+subjects      spells a certificate's subject as Java does
 principals    converts a certificate's subject to a user name
 """

@@ -59,6 +59,8 @@ class Requester(NamedTuple):
     principal: str
     host: str
     """The client's IP address."""
+    former_principal: str | None = None
+    """See `principals.Principals`."""
 
 
 class _Verdict(IntEnum):
@@ -174,7 +176,8 @@ class Authorizer:
 
     def is_super_user(self, requester: Requester) -> bool:
         """Whether the user may do everything, whatever the ACLs say."""
-        return requester.principal in self._config.super_users
+        super_users = self._config.super_users
+        return requester.principal in super_users or requester.former_principal in super_users
 
     def allows(
         self,
@@ -296,7 +299,8 @@ def _combined(
 
 
 def _matches_requester(entry: AccessControlEntry, requester: Requester) -> bool:
-    return entry.principal in (requester.principal, WILDCARD_PRINCIPAL) and (
+    principals = (requester.principal, requester.former_principal, WILDCARD_PRINCIPAL)
+    return entry.principal in principals and (
         entry.host == WILDCARD or _includes(entry.host, requester.host)
     )
 

@@ -12,6 +12,7 @@ import ssl
 from klamm.common.errors import StartError
 from klamm.config.listeners import parse_address
 from klamm.config.security import TlsConfig
+from klamm.security.subjects import subject_of
 from klamm.security.tls import Material, client_context
 
 TIMEOUT_S = 1.0
@@ -79,7 +80,7 @@ def _rejection_reason(material: Material) -> str:
     if not material.certificates:
         return "clients without a certificate: set ssl.keystore.location"
     own = x509.load_pem_x509_certificates(material.certificates)[0]
-    name = own.subject.rfc4514_string()
+    name = subject_of(own.subject).name
     until = own.not_valid_after_utc
     if until < datetime.datetime.now(datetime.UTC):
         return f"the certificate of {name}: it expired at {until:%Y-%m-%d %H:%M} UTC"

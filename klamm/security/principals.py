@@ -1,22 +1,36 @@
 """Builds principals, the user names that appear in ACLs, such as `User:alice`.
 
-With TLS client certificates, the name is the certificate's whole subject in the order of RFC 2253
+With TLS client certificates, the name is the certificate's whole subject as Java spells it
 (`User:CN=alice,OU=shop,O=Example`), unless `ssl.principal.mapping.rules` changes it. Source:
 Kafka's SslPrincipalMapper, KIP-371.
 """
 
 import re
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.config.security import ANONYMOUS as ANONYMOUS
+from klamm.security.subjects import Subject
 
 USER = "User:"
 
 _SEPARATOR = re.compile(r",\s*(?=DEFAULT|RULE:)")
 _RULE = re.compile(r"RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?)")
 _GROUP = re.compile(r"\$(\d+)")
+_GROUP_OR_ESCAPE = re.compile(r"\$(\d+)|\\(.)")
+_ESCAPE = re.compile(r"\\.")
+_CLASS_OPERATOR = re.compile(r"\[[^\]]*(\[|&&)")
+
+
+class Principals(NamedTuple):
+    """The names of one user. ACLs and `super.users` match both."""
+
+    principal: str
+    former_principal: str | None = None
+    """What nodes of commit 6beb3b15 call the user of a certificate. Stored ACLs may name that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +39,27 @@ class _Rule:
 
     pattern: re.Pattern[str] | None
     replacement: str = ""
+    """In Java's syntax."""
     case: str = ""
+
+    def name(self, subject: str) -> str | None:
+        if self.pattern is None:
+            return subject
+        if not self.pattern.fullmatch(subject):
+            return None
+        # Kafka calls replaceAll, so a pattern without anchors may be replaced more than once.
+        return self._in_case(self.pattern.sub(_python_template(self.replacement), subject))
+
+    def former_name(self, subject: str) -> str | None:
+        if self.pattern is None:
+            return subject
+        if match := self.pattern.fullmatch(subject):
+            with suppress(re.error, IndexError):  # Those nodes did not start with this rule.
+                return self._in_case(match.expand(_GROUP.sub(r"\\g<\1>", self.replacement)))
+        return None
+
+    def _in_case(self, name: str) -> str:
+        return {"L": name.lower(), "U": name.upper()}.get(self.case, name)
 
 
 class PrincipalRules:
@@ -41,24 +75,28 @@ class PrincipalRules:
         self._super_users = super_users
         self._rules = [_rule(part.strip()) for part in _SEPARATOR.split(text.strip() or "DEFAULT")]
 
-    def principal(self, subject: str) -> str:
-        """The user name for a certificate's subject.
+    def principals(self, subject: Subject) -> Principals:
+        """The user names for a certificate's subject.
 
         Raises:
             ApiError: No rule matches. Operators omit DEFAULT to keep such certificates out.
         """
-        for rule in self._rules:
-            if rule.pattern is None:
-                return USER + subject
-            if (match := rule.pattern.fullmatch(subject)) is not None:
-                name = match.expand(rule.replacement)
-                return USER + {"L": name.lower(), "U": name.upper()}.get(rule.case, name)
-        if USER + subject in self._super_users:
-            return USER + subject
-        raise ApiError(
-            ErrorCode.SASL_AUTHENTICATION_FAILED,
-            f"no rule of ssl.principal.mapping.rules matches the certificate of {subject}",
-        )
+        names = [rule.name(subject.name) for rule in self._rules]
+        former_names = [rule.former_name(subject.former_name) for rule in self._rules]
+        current = self._first_principal(names, subject.name)
+        former = self._first_principal(former_names, subject.former_name)
+        if (principal := current or former) is None:
+            raise ApiError(
+                ErrorCode.SASL_AUTHENTICATION_FAILED,
+                f"no rule of ssl.principal.mapping.rules matches the certificate of {subject.name}",
+            )
+        return Principals(principal, None if former == principal else former)
+
+    def _first_principal(self, names: list[str | None], subject: str) -> str | None:
+        for name in names:
+            if name is not None:
+                return USER + name
+        return USER + subject if USER + subject in self._super_users else None
 
 
 def _rule(text: str) -> _Rule:
@@ -68,12 +106,23 @@ def _rule(text: str) -> _Rule:
     if match is None:
         raise ValueError(f"must be DEFAULT or RULE:pattern/replacement/[LU], got {text!r}")
     pattern, replacement, case = match.groups()
+    if operator := _CLASS_OPERATOR.search(_ESCAPE.sub("", pattern)):
+        raise ValueError(
+            f"contains {text!r}, but {operator[1]} within […] is not supported: list the "
+            "characters in one class, and put a backslash before a literal [ or &"
+        )
     try:
-        # Groups are $1 in Java, and \g<1> in Python.
-        rule = _Rule(re.compile(pattern), _GROUP.sub(r"\\g<\1>", replacement), case)
-        re.sub(rule.pattern or "", rule.replacement, "")
+        compiled = re.compile(pattern, re.ASCII)  # In Java, \w and (?i) know only ASCII.
+        compiled.sub(_python_template(replacement), "")
     except (re.error, IndexError) as error:
         raise ValueError(
             f"contains {text!r}, which is not a valid regular expression: {error}"
         ) from None
-    return rule
+    return _Rule(compiled, replacement, case)
+
+
+def _python_template(replacement: str) -> str:
+    """In Java, a group is $1, and a backslash makes any character literal."""
+    return _GROUP_OR_ESCAPE.sub(
+        lambda match: rf"\g<{match[1]}>" if match[1] else match[2].replace("\\", r"\\"), replacement
+    )

@@ -82,6 +82,8 @@ def load(config: TlsConfig) -> Material:
             key, pem = _identity(config)
             chain = x509.load_pem_x509_certificates(pem)
             _check_key(config, key, chain[0])
+            if config.is_for_grpc:
+                _check_grpc_can_sign(config, chain[0])
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
             what = "a private key and its certificates"
             raise _unusable(config, "keystore", what, error) from error
@@ -197,6 +199,26 @@ def _check_key(config: TlsConfig, key: bytes, certificate: "x509.Certificate") -
             f"ssl.keystore of {config.listener}: the private key in "
             f"{config.keystore_location or 'the configuration'} does not belong to the first "
             f"certificate, {certificate.subject.rfc4514_string()}."
+        )
+
+
+def _check_grpc_can_sign(config: TlsConfig, certificate: "x509.Certificate") -> None:
+    """With other keys, gRPC starts, but fails each handshake (grpc/grpc#24252).
+
+    Raises:
+        StartError.
+    """
+    from cryptography.hazmat.primitives.asymmetric import ec, rsa
+
+    key = certificate.public_key()
+    kind = type(key).__name__.removesuffix("PublicKey")
+    if isinstance(key, ec.EllipticCurvePublicKey):
+        kind = key.curve.name
+    if not isinstance(key, rsa.RSAPublicKey) and kind not in ("secp256r1", "secp384r1"):
+        raise StartError(
+            f"ssl.keystore of {config.listener}: gRPC cannot use the {kind} key in "
+            f"{config.keystore_location or 'the configuration'}. Create a certificate with an RSA, "
+            "P-256 or P-384 key."
         )
 
 

@@ -241,7 +241,7 @@ def lz4_batch(frames: Callable[[bytes], bytes]) -> memoryview:
 
 
 def independent(data: bytes, **options: bool) -> bytes:
-    return lz4.frame.compress(data, block_linked=False, **options)
+    return bytes(lz4.frame.compress(data, block_linked=False, **options))
 
 
 @pytest.mark.parametrize("option", ["store_size", "block_checksum", "content_checksum"])

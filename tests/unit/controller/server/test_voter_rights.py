@@ -13,7 +13,7 @@ from klamm.config.security import AuthorizerConfig
 from klamm.metadata.access import AccessControlEntry
 from klamm.metadata.image import MetadataImage
 from klamm.security.acls import Authorizer, Requester
-from klamm.security.principals import PrincipalRules
+from klamm.security.principals import PrincipalRules, Principals
 from klamm.v1.quorum_pb2 import Caller, FetchRequest
 from tests.clock import FakeClock
 from tests.unit.controller.fake_quorum import ME, FakeQuorum
@@ -28,7 +28,7 @@ def allowing(*users: str) -> Map[AccessControlEntry, None]:
 
 
 def rights_at(quorum: FakeQuorum) -> VoterRights:
-    return VoterRights(CONFIG, quorum, lambda: "User:CN=leader")
+    return VoterRights(CONFIG, quorum, lambda: Principals("User:CN=leader"))
 
 
 async def open_stream(rights: VoterRights, fetch: FetchRequest) -> Permit | None:

@@ -194,3 +194,12 @@ def test_the_index_gives_the_same_result_as_a_check_of_each_acl() -> None:
             ]
             expected = bool(fits) and all(acl.permission is Permission.ALLOW for acl in fits)
             assert made.allows(ALICE, READ, TOPIC, name) is expected, (rules, name)
+
+
+def test_acls_and_super_users_match_a_former_name() -> None:
+    renamed = ALICE._replace(former_principal="User:old")
+    assert authorizer("allow old * read shop").allows(renamed, READ, TOPIC, "shop")
+    denying = authorizer("allow alice * read shop", "deny old * read shop")
+    assert denying.allows(ALICE, READ, TOPIC, "shop")
+    assert not denying.allows(renamed, READ, TOPIC, "shop")
+    assert authorizer().is_super_user(ALICE._replace(former_principal="User:root"))

@@ -6,6 +6,7 @@ import ssl
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -168,6 +169,7 @@ async def test_a_bad_file_is_reported_once_and_changes_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, connects: Connects, fault: str
 ) -> None:
     config = write(tmp_path, [issue("node", ROOT)], [ROOT])
+    config = replace(config, is_for_grpc=connects is by_grpc)
     assert await connects(config, config)
     before = certificates.of(config).material
     own = {"another key": with_another_key(), "expired": issue("node", ROOT, days=(-9, -1))}
@@ -229,3 +231,18 @@ def test_the_metric_shows_the_first_expiry_that_matters(
     labels = {"listener": "CONTROLLER"}
     seconds = metrics.BROKER.get_sample_value("klamm_certificate_expiry_seconds", labels)
     assert seconds == pytest.approx(days * DAY_S, abs=DAY_S / 2)
+
+
+async def test_a_key_that_grpc_cannot_use_is_refused_only_for_grpc(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    unusable = issue("node", ROOT, key=ec.generate_private_key(ec.SECP521R1()))
+    with pytest.raises(StartError, match="gRPC cannot use the secp521r1 key"):
+        Transport(write(tmp_path, [unusable], [ROOT]))
+    usable = issue("node", ROOT, key=ec.generate_private_key(ec.SECP384R1()))
+    config = write(tmp_path, [usable], [ROOT])
+    assert await by_grpc(config, config)
+    write(tmp_path, [unusable], [ROOT])
+    assert await by_grpc(config, config), "a renewal keeps the old key"
+    assert "keeping the old one" in caplog.text
+    assert await by_kafka_port(config, config)
