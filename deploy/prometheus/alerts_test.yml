@@ -42,6 +42,8 @@ tests:
       - {series: 'broker_under_replicated_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_partitions_with_late_transactions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_stray_partitions{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'broker_clock_ahead_seconds{job="klamm", instance="b1", node="broker-1"}', values: 0.1x60}
+      - {series: 'broker_expiry_delay_seconds{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_unreachable_leaders{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'controller_connections{job="klamm", instance="c1"}', values: 9x60}
       - {series: 'controller_connections_max{job="klamm", instance="c1"}', values: 512x60}
