@@ -22,7 +22,8 @@ other error status means that it was not.
 
 The API accepts requests only from this machine, unless `--http-listen` specifies another address.
 Then `KLAMM_HTTP_TOKEN` must be set, and requests need the header `Authorization: Bearer TOKEN`. In
-a browser, open `/?token=TOKEN`.
+a browser, open `/?token=TOKEN`. A secured cluster requires a token on this machine too. Unless
+`KLAMM_HTTP_TOKEN` is set, it makes one up at each start, and prints it as part of the address.
 
 This page is generated from `klamm_tools/http` by `make docs`.
 """

@@ -28,6 +28,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 
 from klamm.common import event_loop, gc_tuning
 from klamm.common.errors import RAISE_LIMIT_ADVICE, StartError, UnknownRecordError, lacks_descriptor
+from klamm.common.private_files import create_only_private_files
 from klamm.config import security
 from klamm.config.load import Arguments, parse_arguments
 from klamm.config.settings import Settings
@@ -61,8 +62,6 @@ class NodeConfig(Protocol):
 
 
 Config = TypeVar("Config", bound=NodeConfig)
-OWNER_ONLY_UMASK = 0o077
-"""The umask: records and password hashes must be private to the user."""
 
 Load = Callable[[Arguments, Mapping[str, str]], Config]
 Serve = Callable[[Config, asyncio.Event], Awaitable[None]]
@@ -75,7 +74,7 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
         return _refuse(role, "requires assertions: run it without python -O.")
     if not faulthandler.is_enabled():
         faulthandler.enable(STDERR)  # Shows a traceback if the interpreter crashes.
-    os.umask(OWNER_ONLY_UMASK)
+    create_only_private_files()
     arguments = parse_arguments(argv)
     if arguments.end_with_stdin:
         _resume_on_stdin()

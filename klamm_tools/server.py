@@ -31,6 +31,7 @@ from pathlib import Path
 
 from klamm import run_node
 from klamm.common.errors import StartError
+from klamm.common.private_files import create_only_private_files
 from klamm.config import combined_mode
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
@@ -38,7 +39,7 @@ from klamm.config.load import META_PROPERTIES, gather, parse_arguments
 from klamm.config.node import data_directories, log_dirs
 from klamm.config.settings import Problems, resolve
 from klamm.config.sources import ConfigEntry
-from klamm.node import OWNER_ONLY_UMASK, STOP_REQUEST, handle_signals, while_running
+from klamm.node import STOP_REQUEST, handle_signals, while_running
 
 ROLES = ("controller", "broker")
 """The roles in startup order. They stop in reverse, so the broker can shut down cleanly."""
@@ -68,7 +69,7 @@ def main() -> int:
             os.execv(sys.executable, run_node.command(*roles, *argv))  # noqa: S606
         by_role = commands(entries, argv)
         config = BrokerConfig.from_sources(entries)
-        os.umask(OWNER_ONLY_UMASK)
+        create_only_private_files()
         with suppress(OSError):  # Only scripts need the file, and a full disk must not stop us.
             combined_mode.mark(config.settings, config.cluster_id, config.node_id)
     except StartError as error:

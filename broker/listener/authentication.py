@@ -11,6 +11,9 @@ is authenticated, the only other API that it may use is ApiVersions.
 A SASL session can expire, after `connections.max.reauth.ms` or together with its token. The client
 must then reauthenticate as the same user on the same connection (KIP-368). The response to a failed
 attempt is delayed, and does not reveal whether the user exists. The broker logs the real reason.
+
+Unlike in Kafka, deleting a SCRAM password ends its sessions. Changing it does not, or each rotation
+would cut off running clients.
 Source: KIP-43, KIP-152, KIP-368.
 """
 
@@ -142,6 +145,13 @@ class Authentication:
     def failure_delay_ms(self) -> int:
         return self._sasl.failure_delay_ms
 
+    @property
+    def is_user_deleted(self) -> bool:
+        """Whether the client has logged in with a SCRAM password that no longer exists."""
+        mechanism = _SCRAM_MECHANISMS.get(self._authenticated_mechanism)
+        user = self.principal.removeprefix(USER)
+        return mechanism is not None and (user, mechanism) not in self._authenticator.users()
+
     def rejection_reason(self, api_key: int) -> str:
         """Return why a request must not be answered, or an empty string if it may be."""
         if self.has_failed:
@@ -271,15 +281,18 @@ class Authentication:
         return AuthenticatedUser(user)
 
     def _handle_scram(self, message: bytes) -> bytes | AuthenticatedUser:
+        mechanism = _SCRAM_MECHANISMS[self._mechanism]
         if self._scram is None:
-            mechanism = _SCRAM_MECHANISMS[self._mechanism]
             session = scram.ServerSession(mechanism, secrets.token_urlsafe(scram.NONCE_BYTES))
             self._scram_user = session.user(message)
             self._scram = session
             return session.challenge(
                 message, self._authenticator.credential((self._scram_user, mechanism))
             )
-        return AuthenticatedUser(self._scram_user, self._scram.verify(message))
+        signature = self._scram.verify(message)
+        if (self._scram_user, mechanism) not in self._authenticator.users():
+            raise AuthenticationError(f"{self._scram_user} was deleted during the login")
+        return AuthenticatedUser(self._scram_user, signature)
 
     async def _handle_oauthbearer(self, message: bytes) -> bytes | AuthenticatedUser:
         """Handle OAUTHBEARER. After an invalid token, the client gets an error and has to

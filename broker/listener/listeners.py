@@ -179,6 +179,11 @@ class Listeners:
             log.info("listening", listener=name, port=port)
         self._sweep_later(loop)
 
+    def close_deleted_users(self) -> None:
+        """Close the connections whose SCRAM password no longer exists."""
+        for connection in list(self._connections):
+            connection.abort_if_user_deleted()
+
     async def stop(self, timeout_ms: int) -> None:
         """Stop accepting connections and requests, send the responses of those being handled, and
         close. After `timeout_ms`, connections are closed anyway. May be called at any time."""

@@ -10,10 +10,8 @@ import typer
 from typer.core import TyperGroup
 
 from klamm.common.errors import ApiError, CommitUnknownError, KlammError, UnreachableError
+from klamm.common.private_files import create_only_private_files
 from klamm_tools.cli.network import Network
-
-OWNER_ONLY_UMASK = 0o077
-"""The umask: backups and nodes' files have password hashes and settings, which must be private."""
 
 FAILED = 1
 UNREACHABLE = 3
@@ -161,7 +159,7 @@ def _options(
 
 def main() -> None:
     """Run the `klamm` command. Errors are printed without a traceback."""
-    os.umask(OWNER_ONLY_UMASK)
+    create_only_private_files()
     sys.exit(run())
 
 

@@ -66,6 +66,7 @@ def console(
     cluster = target.find(directory, controller, None)
     brokers = _find_brokers(network_of(context), cluster, timeout)
     listener = listening.listen(host, port, allow_read_only=cluster.directory is None)
+    listener = listener.for_cluster(cluster.security)
 
     def connect() -> ControllerClient:
         transport = Transport(cluster.security.tls)

@@ -2,11 +2,13 @@
 
 import contextlib
 import os
+import secrets
 import socket
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 
 from klamm.common.errors import StartError
+from klamm.config.security import PLAIN_TEXT, LinkSecurity
 
 LOCAL = ("localhost", "127.0.0.1", "::1")
 """Host names for clients on this machine."""
@@ -20,18 +22,33 @@ class HttpListener:
     socket: socket.socket
     token: str | None
     """The token that requests must send, or None."""
+    is_token_made_up: bool = False
+    """Such a token only keeps other users of this machine out. It opens nothing to other machines,
+    because nobody has chosen that."""
+
+    def for_cluster(self, security: LinkSecurity) -> "HttpListener":
+        """Make up a token if there is none, and the server would lend its credentials to anyone."""
+        if self.token is not None or security == PLAIN_TEXT:
+            return self
+        return replace(self, token=secrets.token_urlsafe(), is_token_made_up=True)
+
+    @property
+    def is_for_other_machines(self) -> bool:
+        """Whether the user has set a token, so that any host name may be used."""
+        return self.token is not None and not self.is_token_made_up
 
     @property
     def is_read_only(self) -> bool:
         """Whether changes are refused, because other machines can connect without a token."""
-        return self.token is None and self.socket.getsockname()[0] not in LOCAL
+        return not self.is_for_other_machines and self.socket.getsockname()[0] not in LOCAL
 
     @property
     def url(self) -> str:
         host, port, *_ = self.socket.getsockname()
         if ip_address(host).is_unspecified:  # Without a token, that host name would be rejected.
             host = "::1" if ":" in host else "127.0.0.1"
-        return f"http://{f'[{host}]' if ':' in host else host}:{port}/"
+        query = f"?token={self.token}" if self.is_token_made_up else ""
+        return f"http://{f'[{host}]' if ':' in host else host}:{port}/{query}"
 
 
 def listen(

@@ -18,7 +18,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from klamm.common.errors import IndefiniteError, KlammError
 from klamm.net.unauthenticated import UnauthenticatedConnections
 from klamm_tools.http import docs, rest
-from klamm_tools.http.access import ON_ALLOWED, AccessMiddleware, remember_token
+from klamm_tools.http.access import ON_ALLOWED, Access, AccessMiddleware, remember_token
 from klamm_tools.http.history_api import history_routes
 from klamm_tools.http.listening import HttpListener
 from klamm_tools.http.paths import KeepSegments
@@ -60,7 +60,8 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
     app.include_router(routes)
     app.include_router(history_routes(view.controllers, view.directory))
     app.add_middleware(KeepSegments)
-    app.add_middleware(AccessMiddleware, token=listener.token, is_read_only=is_read_only)
+    access = Access(listener.token, is_read_only, listener.is_for_other_machines)
+    app.add_middleware(AccessMiddleware, access=access)
     app.include_router(rest.routes)
     app.include_router(docs.routes)
     app.state.brokers = lambda: view.brokers

@@ -25,6 +25,7 @@ def serving(listener: HttpListener, harness: Harness) -> Iterator[str]:
     Close the cluster before leaving the block, or gRPC would call into the event loop of a thread
     that has ended.
     """
+    listener = listener.for_cluster(harness.security)
     loop = asyncio.new_event_loop()
     task = loop.create_task(_serve(listener, harness))
 

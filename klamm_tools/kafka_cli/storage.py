@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from klamm.common.ids import parse_uuid, random_cluster_id
+from klamm.common.private_files import create_only_private_files
 from klamm.config import combined_mode, node
 from klamm.config.controller import controller_listeners
 from klamm.config.listeners import QuorumVoter, parse_voters
@@ -38,6 +39,7 @@ _LEVELS = MAX_LEVELS | ALWAYS_ON
 
 def main() -> None:
     """Run the tool."""
+    create_only_private_files()  # meta.properties has the keys of --add-scram.
     command.main(run)
 
 

@@ -27,10 +27,10 @@ from pathlib import Path
 from typing import Any
 
 from klamm.common.errors import CommandError, KlammError
+from klamm.common.private_files import replace_file
 from klamm_tools.local_cluster import cuts, log_rotation, nodes
 from klamm_tools.local_cluster.harness import Harness
 from klamm_tools.local_cluster.processes.cluster import START_TIMEOUT_S, LocalCluster, OnReady
-from klamm_tools.local_cluster.processes.cluster_file import replace_file
 from klamm_tools.local_cluster.processes.layout import controller_id
 from klamm_tools.local_cluster.processes.node_process import OnProgress
 from klamm_tools.local_cluster.processes.state import socket_path

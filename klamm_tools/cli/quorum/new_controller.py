@@ -11,6 +11,7 @@ from pathlib import Path
 import typer
 
 from klamm.common.errors import CommandError
+from klamm.common.private_files import replace_file
 from klamm.config.controller import ControllerConfig
 from klamm.config.listeners import format_address, parse_addresses
 from klamm.config.node import log_dir_key
@@ -37,7 +38,6 @@ def create(
         StartError: The configuration is invalid.
     """
     from klamm_tools.local_cluster.processes.cluster import LAYOUT_NAME
-    from klamm_tools.local_cluster.processes.cluster_file import replace_file
 
     path = directory / PROPERTIES
     if (directory / LAYOUT_NAME).exists():

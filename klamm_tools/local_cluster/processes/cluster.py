@@ -24,6 +24,7 @@ from typing import Self
 
 from klamm.common.errors import CommandError, StartError
 from klamm.common.ids import random_cluster_id
+from klamm.common.private_files import replace_file
 from klamm.config import initial_topics
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
@@ -474,7 +475,7 @@ def make_directory(directory: Path) -> None:
     """
     check_data_format(directory)
     try:
-        (directory / "logs").mkdir(parents=True, exist_ok=True)
+        (directory / "logs").mkdir(0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise _unusable_directory_error(directory, error) from error
 
@@ -651,8 +652,8 @@ def _write_layout(
         for node in layout.nodes:
             path = layout.properties_file(node)
             path.parent.mkdir(parents=True, exist_ok=True)
-            cluster_file.replace_file(path, layout.properties(node))
-        cluster_file.replace_file(layout.directory / LAYOUT_NAME, layout.to_json() + "\n")
+            replace_file(path, layout.properties(node))
+        replace_file(layout.directory / LAYOUT_NAME, layout.to_json() + "\n")
         cluster_file.write(layout, pids, paused, events)
     except OSError as error:
         raise StartError(

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from klamm.common.errors import CommandError
+from klamm.common.private_files import replace_file
 from klamm.quorum_status.status import LocalController, LocalControllers, Process, name_of
 from klamm_tools.admin_client.history.node_events import NodeEvent, NodeEventKind
 from klamm_tools.local_cluster.processes.layout import (
@@ -217,13 +218,6 @@ def node_events(directory: Path | None) -> tuple[NodeEvent, ...]:
         CommandError: The local cluster does not exist any more.
     """
     return () if directory is None else read(directory).events
-
-
-def replace_file(path: Path, text: str) -> None:
-    """Write a file atomically: readers get either the old or the new text."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
-    temporary.write_text(text)
-    temporary.replace(path)
 
 
 def _node_event(data: Mapping[str, Any]) -> NodeEvent:

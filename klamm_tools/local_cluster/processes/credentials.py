@@ -1,11 +1,11 @@
 """Creates the certificates of a local cluster with TLS, and the settings of its clients."""
 
-import os
 import ssl
 from collections.abc import Mapping
 from pathlib import Path
 
 from klamm.common.errors import StartError
+from klamm.common.private_files import replace_file
 from klamm.config.client import client_security
 from klamm.config.security import PLAIN_TEXT, LinkSecurity
 from klamm_tools.local_cluster.processes.certificate_authority import Authority, Certificate
@@ -143,28 +143,18 @@ def _authority(security_dir: Path) -> Authority:
     if key.exists():
         return Authority.load(Certificate(key.read_bytes(), certificate.read_bytes()))
     authority = Authority.new("klamm up")
-    _write_secret(certificate, authority.pem.certificate)
-    _write_secret(
+    replace_file(certificate, authority.pem.certificate)
+    replace_file(
         key, authority.pem.key
     )  # Written last: the authority is complete if its key exists.
     return authority
 
 
 def _write_store(path: Path, issued: Certificate) -> None:
-    _write_secret(path, issued.key + issued.certificate)
+    replace_file(path, issued.key + issued.certificate)
 
 
 def _write_properties(path: Path, keys: Mapping[str, str]) -> None:
     head = "# Client settings for this cluster's administrator. Overwritten at each start.\n"
     lines = (f"{key}={value.replace(chr(92), chr(92) * 2)}\n" for key, value in keys.items())
-    _write_secret(path, (head + "".join(lines)).encode())
-
-
-def _write_secret(path: Path, data: bytes) -> None:
-    """Write a file atomically, so that it is never readable by anyone but its owner."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
-    temporary.unlink(missing_ok=True)
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)
-    temporary.replace(path)
+    replace_file(path, (head + "".join(lines)).encode())

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from klamm.common.errors import StartError
-from klamm_tools.local_cluster.processes.cluster_file import NodeEntry, replace_file
+from klamm.common.private_files import replace_file
+from klamm_tools.local_cluster.processes.cluster_file import NodeEntry
 
 LOCK_NAME = ".lock"
 """A file in the cluster's directory, which is locked while the cluster runs."""

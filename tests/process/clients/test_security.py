@@ -2,6 +2,8 @@
 
 import asyncio
 import ssl
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -25,12 +27,14 @@ from confluent_kafka.admin import (
     ResourceType,
     ScramCredentialInfo,
     ScramMechanism,
+    UserScramCredentialDeletion,
     UserScramCredentialUpsertion,
 )
 from kafka.net.sasl.oauth import AbstractTokenProvider as KafkaTokenProvider
 
 from klamm.v1 import admin_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceStub
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
 from tests.process.secured import MECHANISMS, REAUTHENTICATE_MS, SecuredNode
@@ -211,6 +215,20 @@ def test_a_removed_acl_applies_at_once(node: SecuredNode) -> None:
     assert sent(producer, "from bob") == "TOPIC_AUTHORIZATION_FAILED"
 
 
+def test_deleting_a_user_ends_its_connections(node: SecuredNode) -> None:
+    admin = AdminClient(node.confluent("SSL", "admin"))
+    info = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4_096)
+
+    def alter(change: Any) -> None:
+        admin.alter_user_scram_credentials([change])["bob"].result(PROCESSES_S)
+
+    alter(UserScramCredentialUpsertion("bob", info, b"bob-secret"))
+    bob = AdminClient(node.confluent("SCRAM-SHA-512", "bob"))
+    bob.list_topics(timeout=PROCESSES_S)
+    alter(UserScramCredentialDeletion("bob", ScramMechanism.SCRAM_SHA_512))
+    node.wait_logged("the password of User:bob was deleted")
+
+
 def test_grpc_calls_with_a_token(node: SecuredNode) -> None:
     there = node.directory
     credentials = grpc.ssl_channel_credentials(
@@ -317,3 +335,21 @@ def test_only_the_owner_can_read_the_data(node: SecuredNode) -> None:
     found = [*node.data.rglob("*")]
     assert found
     assert [str(path) for path in found if path.stat().st_mode & 0o077] == []
+
+
+def test_only_the_owner_can_read_what_the_tools_write(tmp_path: Path) -> None:
+    settings = tmp_path / "settings"
+    settings.write_text(
+        "process.roles=controller\nnode.id=1\ncontroller.quorum.voters=1@localhost:9093\n"
+        f"log.dirs={tmp_path}/data\n"
+    )
+    user = ("--add-scram", "SCRAM-SHA-512=[name=keeper,password=secret]")
+    tool = Path(sys.executable).with_name("kafka-storage")
+    subprocess.run([tool, "format", "-t", "shop", "-c", settings, *user], check=True, umask=0o022)
+    config = {"ssl.keystore.password": "keeper"}
+    with Cluster(directory=tmp_path / "cluster", controllers=1, brokers=1, config=config):
+        pass
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    secrets = [path for path in files if b"keeper" in path.read_bytes()]
+    assert {"meta.properties", "server.properties"} <= {path.name for path in secrets}
+    assert [path for path in secrets if path.stat().st_mode & 0o077] == []

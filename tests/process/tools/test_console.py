@@ -34,6 +34,7 @@ from klamm_tools.http.server import serve
 from klamm_tools.http.view import View
 from klamm_tools.local_cluster.processes import cluster_file
 from tests import deadline
+from tests.deadline import PROCESSES_S
 from tests.loop_in_thread import loop_in_thread
 from tests.process.browser import BROWSER, DRIVER, browser_at
 from tests.process.commands import klamm
@@ -546,3 +547,21 @@ def test_the_loss_of_the_majority_is_shown(own: OwnConsole) -> None:
         shows(page, "verdict", r"change\?\sUnknown")
         assert not page.find_elements(By.CSS_SELECTOR, "#nodes button:enabled")
         shows(page, "h-history", "last known")
+
+
+def test_the_console_of_a_secured_cluster_requires_its_token(tmp_path: Path) -> None:
+    directory = str(tmp_path / "dir")
+    status, said, complaint = klamm(
+        *("up", "--detach", "--secure", "--http-listen", "127.0.0.1:0", "--controllers", "1"),
+        *("--brokers", "1", "--dir", directory, "--base-port", "0"),
+    )
+    assert status == 0, complaint
+    try:
+        with other_console("--dir", directory) as other, httpx.Client(timeout=PROCESSES_S) as user:
+            pages = (said.split()[-1], other)
+            apis = [page.partition("?")[0] + "v3/clusters" for page in pages]
+            assert [user.get(api).status_code for api in apis] == [401, 401]
+            assert [user.get(page).status_code for page in pages] == [200, 200]
+            assert [user.get(api).status_code for api in apis] == [200, 200], "with the cookies"
+    finally:
+        assert klamm("down", "--dir", directory)[0] == 0

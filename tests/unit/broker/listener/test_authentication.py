@@ -183,3 +183,24 @@ async def test_a_second_token_at_the_same_time_does_not_prolong_the_session(
     assert first == (b"", 5_000)
     assert isinstance(second, ApiError)
     assert second.code is ErrorCode.ILLEGAL_SASL_STATE
+
+
+@pytest.mark.parametrize("is_during_login", [False, True])
+async def test_only_a_deletion_ends_a_session(
+    clock: FakeClock, monkeypatch: pytest.MonkeyPatch, is_during_login: bool
+) -> None:
+    client = connected(clock)
+    session = ClientSession(SHA_256, "alice", "secret", "nonce")
+    client.choose_mechanism(SCRAM)
+    challenge, _ = await client.authenticate(session.first())
+    if is_during_login:
+        monkeypatch.delitem(USERS, ("alice", SHA_256))
+        with pytest.raises(AuthenticationError, match="deleted"):
+            await client.authenticate(session.prove(challenge))
+        return
+    await client.authenticate(session.prove(challenge))
+    changed = scram.credential(SHA_256, bytes(32), b"salt", 4_096)
+    monkeypatch.setitem(USERS, ("alice", SHA_256), changed)
+    verdicts = [client.is_user_deleted]
+    monkeypatch.delitem(USERS, ("alice", SHA_256))
+    assert [*verdicts, client.is_user_deleted] == [False, True]

@@ -1,16 +1,19 @@
 """Who may use the HTTP port."""
 
+from unittest.mock import Mock
+
 import pytest
 from starlette.requests import Request
 
 from klamm.common.errors import StartError
-from klamm_tools.http.access import refusal
+from klamm.config.security import PLAIN_TEXT, LinkSecurity, Login
+from klamm_tools.http.access import Access, refusal
 from klamm_tools.http.listening import TOKEN_VARIABLE, listen
 
 SAME = "http://localhost:9099"
 
 
-def status(token: str | None, query: str = "", **headers: str) -> int | None:
+def status(token: str | Access | None, query: str = "", **headers: str) -> int | None:
     """The status with which such a request is refused; None if it is allowed."""
     named = {"host": "localhost:9099", **headers}
     request = Request(
@@ -23,7 +26,9 @@ def status(token: str | None, query: str = "", **headers: str) -> int | None:
             "headers": [(name.encode(), text.encode()) for name, text in named.items()],
         }
     )
-    refused = refusal(request, token, is_read_only=False)
+    refused = refusal(
+        request, token if isinstance(token, Access) else Access(token, False, bool(token))
+    )
     return None if refused is None else refused[0]
 
 
@@ -47,7 +52,9 @@ def test_with_a_token_only_who_has_it_is_allowed(host: str) -> None:
     assert status("secret", host=host, authorization="Bearer wrong") == 401
     assert status("secret", host=host, authorization="Bearer secret") is None
     assert status("secret", host=host, query="token=secret") is None
-    assert status("secret", host=host, cookie="klamm_token=secret") is None
+    assert status("secret", host=host, cookie="klamm_token_9099=secret") is None
+    assert status("secret", host=host, cookie="klamm_token_9099=old") == 401
+    assert status("secret", host=host, cookie="klamm_token_9099=old", query="token=secret") is None
     assert status("secret", authorization="Bearer secret", origin="http://evil.example") == 403
 
 
@@ -71,3 +78,16 @@ def test_a_port_in_use_is_named() -> None:
             listen(port=port)
     finally:
         first.socket.close()
+
+
+def test_a_made_up_token_opens_nothing_to_other_machines(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(TOKEN_VARIABLE, raising=False)
+    opened = listen("0.0.0.0", 0, allow_read_only=True)
+    with opened.socket:
+        assert opened.for_cluster(PLAIN_TEXT).token is None
+        secured = opened.for_cluster(LinkSecurity(login=Mock(Login)))
+        assert secured.url.endswith(f"/?token={secured.token}")
+        assert (secured.is_read_only, secured.is_for_other_machines) == (True, False)
+    assert status(Access("made"), "token=made") is None
+    assert status(Access("made")) == 401
+    assert status(Access("made"), "token=made", host="10.0.0.7:9099") == 421
