@@ -39,7 +39,8 @@ def random_message(kind: type[M], random: Random, depth: int = 0) -> M:
         if random.random() < 0.25:
             continue
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
-            getattr(message, field.name)[random_text(random)] = random_text(random)
+            key, value = field.message_type.fields
+            getattr(message, field.name)[_scalar(key, random)] = _scalar(value, random)
         elif field.is_repeated:
             for _ in range(random.randint(0, REPEATED_MAX)):
                 _add(getattr(message, field.name), field, random, depth)

@@ -15,6 +15,7 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch, last_marker_offset
 from broker.transactions.marker_log import MarkerAppender
+from broker.transactions.producer_connections import ProducerConnections
 from broker.transactions.verification import VerificationResults
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId, TopicPartition
 from klamm.common.persistent_map import Map
@@ -113,7 +114,9 @@ class Broker:
     @property
     def transactions(self) -> SimpleNamespace:
         return SimpleNamespace(
-            verification=self, markers=MarkerAppender(self.replicas, self.groups)
+            verification=self,
+            connections=ProducerConnections(),
+            markers=MarkerAppender(self.replicas, self.groups),
         )
 
     @property
