@@ -45,6 +45,10 @@ class Offsets(NamedTuple):
     earliest_ms: int
     latest_ms: int
 
+    def nearest_to(self, own_ms: int) -> int:
+        """Where the voters are split, the broker's own clock is the best guess at who is right."""
+        return min(max(own_ms, self.earliest_ms), self.latest_ms)
+
 
 class AgreedTime:
     """What one broker process knows of the voters' clocks."""

@@ -8,7 +8,7 @@ so changes go to the active controller. `config_entries` describes them. Logger 
 this process, and are not persisted.
 """
 
-from collections.abc import Iterable
+from collections.abc import Mapping
 
 from broker.api import config_entries, loggers
 from broker.api.changes import forward_change, request_id
@@ -27,7 +27,7 @@ from broker.groups.configs import limit_violation
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.request_limits import RESOURCES_MAX, TOTAL_CONFIGS_MAX
 from klamm.config.restore_keys import RESTORE_KEYS
-from klamm.metadata import replication, topic_names
+from klamm.metadata import pause, replication, topic_names
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import ResourceType
 from klamm.protocol.api import ApiKey
@@ -90,12 +90,18 @@ async def replace(
     resources = []
     for resource in request.resources:
         values = {config.name: config.value for config in resource.configs}
-        overrides: Iterable[str] = ()
+        overrides: Mapping[str, str] = {}
         if resource.resource_type in set(ResourceType):
             overrides = services.image.config(
                 ResourceType(resource.resource_type), resource.resource_name
             )
-        changes = [AlterableConfig(name=name, value=value) for name, value in values.items()]
+        # This API makes clients repeat all values, which must not confirm an outdated one.
+        repeated = overrides.items() if pause.is_paused(services.image) else ()
+        changes = [
+            AlterableConfig(name=name, value=value)
+            for name, value in values.items()
+            if (name, value) not in repeated
+        ]
         changes += [
             AlterableConfig(name=name, config_operation=_DELETE)
             for name in sorted(overrides)

@@ -104,19 +104,15 @@ class CheckIns:
         self._agreed.on_reading(NodeId(response.responder_id), reading)
         return True
 
-    def _ahead_ms(self, offset_ms: int) -> int:
-        """How far a clock with this offset from the monotonic one is ahead of the agreed time."""
-        assert self._agreed.offsets is not None, "there is an agreed time"
-        return offset_ms - self._agreed.offsets.earliest_ms
-
     def _differences(self) -> tuple[int, dict[NodeId, int]] | None:
         """How far this broker's and each voter's clock are ahead; None without an agreed time."""
         if self._agreed.offsets is None:
             return None
         now_ms = self._clock.monotonic_ms()
+        own_ms = self._clock.wall_ms() - now_ms
+        likely_ms = self._agreed.offsets.nearest_to(own_ms)
         voters = self._agreed.voter_offsets(now_ms)
-        own_ms = self._ahead_ms(self._clock.wall_ms() - now_ms)
-        return own_ms, {voter: self._ahead_ms(offset_ms) for voter, offset_ms in voters.items()}
+        return own_ms - likely_ms, {voter: ms - likely_ms for voter, ms in voters.items()}
 
     def _report(self) -> pb.ClockReport | None:
         if (differences := self._differences()) is None:

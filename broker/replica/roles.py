@@ -35,6 +35,7 @@ from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.config.topic import TopicConfig
 from klamm.metadata import image as images
+from klamm.metadata import pause
 from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
 from klamm.metadata.records import ResourceType
 from klamm.telemetry.logs import log_for_each, logger
@@ -149,6 +150,7 @@ class Roles:
             self._recently_fenced.on_metadata(self.image, image)
         previous_image = self.image
         self.image = image
+        self._context.is_expiry_paused = pause.is_paused(image)
         for throttle in self._throttles:
             throttle.image = image
             if delta.configs_changed or delta.topics_removed:

@@ -21,7 +21,6 @@ class TopicConfigs:
     def __init__(self, me: NodeId, static_defaults: TopicConfig) -> None:
         """`static_defaults` holds the defaults from the broker's properties. Dynamic cluster
         defaults take precedence."""
-        self._me = me
         self._resources = (ResourceType.BROKER, ""), (ResourceType.BROKER, str(me))
         # The controllers cannot see this broker's file, and both must use the same minimum.
         self._static_defaults = replace(static_defaults, min_insync_replicas=None)
@@ -40,7 +39,7 @@ class TopicConfigs:
 
     def get(self, topic: str, image: MetadataImage) -> TopicConfig:
         settings = image.config(ResourceType.TOPIC, topic)
-        if paused := pause.overrides(image, topic, self._me):
+        if paused := pause.overrides(image, topic):
             settings = settings.update(paused)
         config = self._effective.get(settings)
         if config is None:

@@ -58,13 +58,13 @@ def _explain(
             if inactive := excluding(election.waits_for, active):
                 advice = f"Start {_all_of(inactive)}. {_IF_RUNNING}"
             return (
-                "after a power failure or a failed disk, the election needs the log end offset "
-                f"from {_all_of(election.waits_for)}. {advice}. {last_resort}"
+                "after a power failure, a failed disk or a restore, the election needs the log end "
+                f"offset from {_all_of(election.waits_for)}. {advice}. {last_resort}"
             )
         case Outcome.WAITS_FOR_LONGEST_LOG:
             return (
-                "after a power failure or a failed disk, the longest log is on a broker that is "
-                f"not active. {start_any}. {last_resort}"
+                "after a power failure, a failed disk or a restore, the longest log is on a broker "
+                f"that is not active. {start_any}. {last_resort}"
             )
         case Outcome.WAITS_FOR_LAST_LEADER:
             return f"the last leader is not active. {start_any}"

@@ -10,6 +10,7 @@ from controller.active.snapshots import Snapshots
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import StorageError
 from klamm.common.ids import NO_NODE
+from klamm.metadata import pause
 from klamm.metadata.features import METADATA_VERSION
 from klamm.metadata.image import MetadataImage
 from klamm.quorum_status.periodic_task import PeriodicTask
@@ -71,6 +72,7 @@ class Gauges:
         lag_s = time.time() - self._metadata.last_timestamp_ms / 1_000
         is_leader = self._quorum.leader == self._quorum.node_id
         metrics.CONTROLLER_LAST_APPLIED_LAG.set(0 if is_leader else max(0, lag_s))
+        metrics.CONTROLLER_EXPIRY_PAUSED.set(pause.is_paused(image))
         metrics.METADATA_VERSION.set(image.features.get(METADATA_VERSION, 0))
         metrics.CONTROLLER_BROKERS.labels("active").set(active)
         metrics.CONTROLLER_BROKERS.labels("fenced").set(len(image.brokers) - active)

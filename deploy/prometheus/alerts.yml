@@ -184,6 +184,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps expired data for {{ $value | humanizeDuration }} longer."
 
+      - alert: ExpiryPaused
+        expr: max by (job) (controller_expiry_paused) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Retention is still paused after a restore or a quorum recovery."
+
       - alert: UnderMinIsrPartitions
         expr: sum by (job) (broker_under_min_isr_partitions) > 0
         for: 1m

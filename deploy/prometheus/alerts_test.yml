@@ -45,6 +45,7 @@ tests:
       - {series: 'broker_clock_ahead_seconds{job="klamm", instance="b1", node="broker-1"}', values: 0.1x60}
       - {series: 'broker_expiry_delay_seconds{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_unreachable_leaders{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'controller_expiry_paused{job="klamm", instance="c1"}', values: 0x60}
       - {series: 'controller_connections{job="klamm", instance="c1"}', values: 9x60}
       - {series: 'controller_connections_max{job="klamm", instance="c1"}', values: 512x60}
       - {series: 'kafka_consumergroup_lag{job="klamm", instance="b1", consumergroup="g", topic="t"}', values: 500x60}
@@ -370,6 +371,16 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{instance="b1"}', value: 1}
+
+  - name: nobody resumes retention
+    interval: 1m
+    input_series:
+      - {series: 'controller_expiry_paused{job="klamm", instance="c1"}', values: 1x31}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="ExpiryPaused", alertstate="firing"})
+        eval_time: 31m
+        exp_samples:
+          - {labels: '{}', value: 1}
 
   - name: too few replicas are in sync
     interval: 1m

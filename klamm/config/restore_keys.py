@@ -27,7 +27,7 @@ RESTORE_KEYS: KeyTable = table(
     _restore.members(
         CONFIRMED_CONFIGS,
         None,
-        "The keys of a topic or broker that were changed during that pause, and so apply anyway.",
+        "The keys of a topic that were set during that pause, and so apply anyway.",
     ),
 )
 """The controllers set these, and requests can only delete them."""

@@ -279,6 +279,9 @@ CONTROLLER_TASK_FAILING = _gauge(
 CONTROLLER_DISK_FULL = _gauge(
     _C, "controller_disk_full", "", "1 while the disk has no room for the metadata log to grow."
 )
+CONTROLLER_EXPIRY_PAUSED = _gauge(
+    _C, "controller_expiry_paused", "", "1 from a restore or recovery until retention is resumed."
+)
 CONTROLLER_HEARTBEATS_TIMED_OUT = _counter(
     _C,
     "controller_heartbeats_timed_out_total",

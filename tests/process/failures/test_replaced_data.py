@@ -3,11 +3,13 @@ replica, and files in another format. Each test takes the steps that the documen
 
 import json
 import shutil
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from confluent_kafka.admin import AdminClient, ConfigResource
 
 from controller.plan.producer_ids import BLOCK_IDS
 from klamm.common.errors import ErrorCode
@@ -21,6 +23,7 @@ from tests.process.running import Running, data_directory, running
 pytestmark = pytest.mark.process
 
 ORDERS = ["three apples", "two pears"]
+WEEK_MS = "604800000"
 
 
 @pytest.fixture
@@ -115,6 +118,8 @@ def test_a_restore_applies_neither_old_configs_nor_old_leaders(
     backup = tmp_path / "monday.backup"
     for topic in ("kept", "freed"):
         create(cluster, topic, "1:2")
+    own = ("--alter", "--topic", "kept", "--add-config", f"retention.ms={WEEK_MS}")
+    admin(cluster, "kafka-configs", *own)
     run(cluster, "metadata", "backup", str(backup))
     cluster.stop("broker-1")
     cluster.produce("kept", "one plum")
@@ -126,6 +131,10 @@ def test_a_restore_applies_neither_old_configs_nor_old_leaders(
     cluster.wait_in_sync(PROCESSES_S)
     change = ("--alter", "--topic", "freed", "--add-config", "retention.ms=60000")
     admin(cluster, "kafka-configs", *change)
+    repeated = ConfigResource("topic", "kept", {"retention.ms": WEEK_MS, "segment.ms": WEEK_MS})
+    client = AdminClient({**cluster.client_settings})
+    with warnings.catch_warnings(action="ignore"):  # This API is deprecated.
+        client.alter_configs([repeated])[repeated].result(PROCESSES_S)
     cluster.advance(days=8)
     assert (cluster.records("kept"), cluster.records("freed")) == ([*ORDERS, "one plum"], [])
     assert RESUME_COMMAND in " ".join(run(cluster, "status").split())
@@ -133,6 +142,24 @@ def test_a_restore_applies_neither_old_configs_nor_old_leaders(
     assert json.loads(run(cluster, "status", "-o", "json"))["expiry_paused"] is False
     cluster.advance(days=8)
     assert cluster.records("kept") == []
+
+
+def test_a_restore_revives_no_deleted_record(tmp_path: Path) -> None:
+    backup = tmp_path / "monday.backup"
+    deletion = tmp_path / "deletion.json"
+    deletion.write_text('{"version":1,"partitions":[{"topic":"orders","partition":0,"offset":1}]}')
+    with running(tmp_path / "dir", controllers=1, secure=False) as cluster:
+        create(cluster, "orders", "1:2:3")
+        run(cluster, "metadata", "backup", str(backup))
+        cluster.stop("broker-1")
+        admin(cluster, "kafka-delete-records", "--offset-json-file", str(deletion))
+        for broker in ("broker-2", "broker-3"):
+            cluster.stop(broker)
+        restore(cluster, backup)
+        for broker in cluster.brokers:
+            cluster.start_node(broker)
+        cluster.wait_in_sync(PROCESSES_S)
+        assert cluster.records("orders") == ORDERS[1:]
 
 
 def test_an_older_copy_elects_no_leader_that_lacks_what_a_broker_has_applied(

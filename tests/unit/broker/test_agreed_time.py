@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.agreed_time import FRESH_MS, AgreedTime, Reading
+from broker.agreed_time import FRESH_MS, AgreedTime, Offsets, Reading
 from broker.data_clock import TOLERANCE_MS, DataClock
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 from tests.clock import FakeClock
@@ -104,3 +104,10 @@ def test_the_latest_log_says_who_the_voters_are() -> None:
     world.voters = frozenset({NodeId(0)})
     world.hear(30, log_end=5)
     assert world.days_ahead()[0] == 0
+
+
+@pytest.mark.parametrize(("own_ms", "likely_ms"), [(-9, 0), (0, 0), (5, 5), (9, 5)])
+def test_between_split_voters_the_own_clock_decides_whom_to_blame(
+    own_ms: int, likely_ms: int
+) -> None:
+    assert Offsets(0, 5).nearest_to(own_ms) == likely_ms

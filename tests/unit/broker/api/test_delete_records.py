@@ -10,8 +10,9 @@ import pytest
 from broker.api import delete_records
 from broker.replica.context import PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS
+from controller.recovery.distrust import with_expiry_paused
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import NodeId, Offset
+from klamm.common.ids import Epoch, NodeId, Offset
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.delete_records import (
     DeleteRecordsPartition,
@@ -44,7 +45,7 @@ def led(replicas: Replicas, *isr: NodeId, **configs: str) -> None:
         fetched(replicas, 3, 0)
 
 
-def fetched(replicas: Replicas, offset: int, start: int) -> None:
+def fetched(replicas: Replicas, offset: int, start: int, last_epoch: int = -1) -> None:
     """Fetch as the follower, whose log begins at `start`."""
     held = replicas.partition()
     row = PartitionFetchParams(
@@ -53,6 +54,7 @@ def fetched(replicas: Replicas, offset: int, start: int) -> None:
         replica_id=TWO,
         replica_epoch=EPOCHS[TWO],
         log_start_offset=Offset(start),
+        last_fetched_epoch=Epoch(last_epoch),
     )
     held.read(row, at_least_one_batch=False)
 
@@ -185,3 +187,22 @@ async def test_a_follower_saves_the_deletion_and_reports_it_at_once(tmp_path: Pa
         await wait_until(lambda: both[0].partition().high_watermark == 3)
         assert (await delete(both[0], 2, DEADLINE_MS // 2)).low_watermark == 2
         assert f"{TOPIC} 0 2" in (both[1].directory / LOG_STARTS).read_text()
+
+
+@pytest.mark.parametrize(
+    ("is_restored", "last_epoch", "start"),
+    [
+        pytest.param(True, 1, 2, id="the same records"),
+        pytest.param(True, 0, 0, id="other records at these offsets"),
+        pytest.param(True, -1, 0, id="no epoch to compare"),
+        pytest.param(False, 1, 0, id="no restore"),
+    ],
+)
+async def test_after_a_restore_a_leader_deletes_what_its_follower_has_deleted(
+    replicas: Replicas, is_restored: bool, last_epoch: int, start: int
+) -> None:
+    if is_restored:
+        replicas.image = with_expiry_paused(replicas.image)
+    led(replicas, ME, TWO)
+    fetched(replicas, 3, 2, last_epoch)
+    assert replicas.partition().log_start_offset == start

@@ -10,7 +10,6 @@ from controller.plan.view import View
 from controller.recovery.distrust import with_expiry_paused
 from controller.recovery.epoch_bump import bump_epochs
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import NodeId
 from klamm.config.restore_keys import CONFIRMED_CONFIGS, EXPIRY_PAUSED
 from klamm.metadata import pause, snapshot
 from klamm.metadata.image import MetadataImage
@@ -48,11 +47,11 @@ def restored(view: View) -> View:
 
 
 def paused_keys(view: View) -> set[str]:
-    return set(pause.overrides(view.image, "orders", NodeId(1)))
+    return set(pause.overrides(view.image, "orders"))
 
 
 OWN = "orders", "retention.ms", "5"
-OF_BROKER = "1", "log.retention.ms", "5"
+DELETED = "orders", "retention.ms", None
 DEFAULT = "", "log.retention.ms", "5"
 
 
@@ -62,12 +61,10 @@ DEFAULT = "", "log.retention.ms", "5"
         pytest.param([OWN], [], set(), id="nothing"),
         pytest.param([], [OWN], TIME, id="the topic's retention"),
         pytest.param([OWN], [OWN], TIME, id="the same value again"),
-        pytest.param([OWN], [("orders", "retention.ms", None)], TIME, id="back to the default"),
+        pytest.param([OWN], [DELETED], set(), id="back to the old default"),
+        pytest.param([], [OWN, DELETED], set(), id="set, and then deleted"),
         pytest.param([OWN], [("orders", "segment.ms", "5")], set(), id="another key"),
-        pytest.param([], [DEFAULT], TIME, id="the default"),
-        pytest.param([OWN], [DEFAULT], set(), id="a default that the topic overrides"),
-        pytest.param([OF_BROKER], [DEFAULT], set(), id="a default that the broker overrides"),
-        pytest.param([], [("2", "log.retention.ms", "5")], set(), id="another broker"),
+        pytest.param([], [DEFAULT], set(), id="a default, in place of a lost value"),
         pytest.param(
             [],
             [("orders", "cleanup.policy", "compact"), OWN],
