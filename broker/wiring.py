@@ -128,7 +128,14 @@ class Broker:
         agreed_time = AgreedTime()
         self._data_clock = DataClock(clock.system_clock, agreed_time)
         caller = Caller(cluster_id=config.cluster_id, node_id=config.node_id, receiver_id=NO_NODE)
-        self._check_ins = CheckIns(client, caller, clock.system_clock, agreed_time, self._claim)
+        self._check_ins = CheckIns(
+            client,
+            caller,
+            clock.system_clock,
+            agreed_time,
+            self._claim,
+            ignores_acls=config.authorizer is None,
+        )
         self.replicas: ReplicaManager = ReplicaManager(
             config=config,
             files=files,

@@ -40,6 +40,8 @@ class CheckIns:
         clock: Clock,
         agreed: AgreedTime,
         applied: Callable[[], OffsetAndEpoch | None],
+        *,
+        ignores_acls: bool,
     ) -> None:
         """
         Args:
@@ -51,6 +53,7 @@ class CheckIns:
         self._clock = clock
         self._agreed = agreed
         self._applied = applied
+        self._ignores_acls = ignores_acls
         self._started_ms = clock.monotonic_ms()
 
     async def run(self) -> None:
@@ -80,7 +83,10 @@ class CheckIns:
     async def _check_in(self, address: str, *, may_wait: bool) -> bool:
         """Returns whether the controller has told its time."""
         request = pb.CheckInRequest(
-            caller=self._caller, clock_report=self._report(), may_wait=may_wait
+            caller=self._caller,
+            clock_report=self._report(),
+            may_wait=may_wait,
+            ignores_acls=self._ignores_acls,
         )
         if (applied := self._applied()) is not None:
             request.applied.offset = applied.offset

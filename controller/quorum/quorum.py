@@ -626,6 +626,10 @@ class Quorum:
         """
         self._service.unresponsive_brokers = brokers
 
+    def watch_check_ins(self, on_check_in: Callable[[NodeId, bool], None]) -> None:
+        """Call this function with each broker that checks in, and whether it ignores ACLs."""
+        self._service.on_check_in = on_check_in
+
     def report_stuck_brokers(self, brokers: Callable[[], Sequence[NodeId]]) -> None:
         """Include the ids that this function returns in every description of the quorum, as the
         brokers whose metadata is stuck. Only the leader knows them."""

@@ -19,6 +19,7 @@
     current_acls        keeps ACLs that are out of date from deciding a call
     startup_acls        the ACLs to use until the controller first catches up
     voter_rights        rejects ACLs that would lock the quorum out
+    ignored_acls        remembers which brokers have no authorizer
     validation          checks requests against limits
     requests            converts requests to domain types
     responses           converts metadata to responses

@@ -61,6 +61,14 @@ def is_host(host: str) -> bool:
     return host.isprintable() and _ADDRESS.fullmatch(format_address(host, 0)) is not None
 
 
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach a listener on `host`."""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
 def parse_address(text: str) -> tuple[str, int]:
     """Parse `host:port`."""
     match = _ADDRESS.fullmatch(text.strip())

@@ -9,6 +9,9 @@ from klamm.config.keys import field_name
 from klamm.config.listeners import (
     Listener,
     QuorumVoter,
+    format_address,
+    is_loopback,
+    parse_address,
     parse_addresses,
     parse_listeners,
     parse_protocol_map,
@@ -80,6 +83,25 @@ def bootstrap_servers(
     return servers or tuple(voter.address for voter in voters)
 
 
+def loopback_controllers(settings: Settings) -> list[str]:
+    """The hosts of the configured controllers, this node's first, if all of them are on loopback.
+    Otherwise, the list is empty."""
+    configured = voters(settings, Problems())
+    own_id = node_id(settings, Problems())
+    hosts = [voter.host for voter in sorted(configured, key=lambda voter: voter.voter_id != own_id)]
+    servers = [parse_address(server)[0] for server in bootstrap_servers(settings, (), Problems())]
+    return (hosts or servers) if all(map(is_loopback, hosts + servers)) else []
+
+
+def _default_listener(settings: Settings, role: str) -> str:
+    """If no other machine can be part of the cluster, none has to reach this node. The image always
+    sets `listeners`."""
+    hosts = [] if settings.members("advertised.listeners") else loopback_controllers(settings)
+    if role == "controller":
+        return f"CONTROLLER://{format_address(hosts[0] if hosts else '', 9093)}"
+    return f"PLAINTEXT://{'localhost' if hosts else ''}:9092"
+
+
 def listeners(
     settings: Settings, role: str, problems: Problems
 ) -> tuple[tuple[Listener, ...], tuple[Listener, ...]]:
@@ -87,7 +109,7 @@ def listeners(
 
     Both may have the same file, and ignore each other's listeners.
     """
-    default = {"broker": "PLAINTEXT://:9092", "controller": "CONTROLLER://:9093"}[role]
+    default = _default_listener(settings, role)
     controller_names = tuple(
         member.upper() for member in settings.members("controller.listener.names")
     )

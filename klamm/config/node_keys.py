@@ -27,7 +27,8 @@ NODE_KEYS: KeyTable = table(
         None,
         "The addresses to listen on, as NAME://HOST:PORT,… An empty host means all interfaces, "
         "and port 0 picks a free port. Defaults to PLAINTEXT://:9092 for a broker and "
-        "CONTROLLER://:9093 for a controller.",
+        "CONTROLLER://:9093 for a controller, or to loopback if all controllers are there and "
+        "advertised.listeners is not set.",
     ),
     _node.members(
         "advertised.listeners",

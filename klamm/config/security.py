@@ -289,6 +289,18 @@ def check_nodes_authenticate(
         )
 
 
+def requires_login(settings: Settings) -> bool:
+    """Whether one of the node's listeners asks for a password, a token or a certificate."""
+    protocols = protocol_map(settings, Problems())
+    for text in settings.members("listeners"):
+        name = text.partition("://")[0].upper()
+        protocol = protocols.get(name, name)
+        client_auth = settings.of_listener(name, "ssl.client.auth").value
+        if protocol.startswith("SASL_") or (protocol, client_auth) == ("SSL", "required"):
+            return True
+    return False
+
+
 def warnings(settings: Settings) -> Iterator[str]:
     """Yield warnings about settings that are accepted, but protect less than their author may
     think."""

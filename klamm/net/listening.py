@@ -2,13 +2,12 @@
 
 import asyncio
 import errno
-import ipaddress
 import os
 import socket
 from collections.abc import Iterable
 
 from klamm.common.errors import StartError
-from klamm.config.listeners import Listener, format_address
+from klamm.config.listeners import Listener, format_address, is_loopback
 from klamm.net.descriptors import ListeningSocket
 from klamm.telemetry.logs import logger
 
@@ -82,14 +81,6 @@ def warn_of_plain_text(listeners: Iterable[Listener]) -> None:
             "the protocol SSL or SASL_SSL, or listen on localhost",
             listeners=", ".join(exposed),
         )
-
-
-def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach a listener on `host`."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 async def _addresses(listener: Listener) -> list[tuple[socket.AddressFamily, str]]:

@@ -415,6 +415,8 @@ class DescribeClusterResponse(_message.Message):
     MISSING_BROKER_IDS_FIELD_NUMBER: _builtins.int
     NON_PREFERRED_LEADER_COUNT_FIELD_NUMBER: _builtins.int
     IS_EXPIRY_PAUSED_FIELD_NUMBER: _builtins.int
+    ACL_IGNORING_BROKER_IDS_FIELD_NUMBER: _builtins.int
+    IS_PORT_OPEN_FIELD_NUMBER: _builtins.int
     topic_count: _builtins.int
     """Number of topics."""
     partition_count: _builtins.int
@@ -431,6 +433,8 @@ class DescribeClusterResponse(_message.Message):
     """Whether retention, compaction and the expiry of committed offsets are paused, as they are after
     a restore or a quorum recovery until the broker config klamm.expiry.paused is deleted.
     """
+    is_port_open: _builtins.bool
+    """Whether other machines can call the responder without TLS, and so without being identified."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset that the response reflects, and which controller responded."""
@@ -455,6 +459,10 @@ class DescribeClusterResponse(_message.Message):
         that is below its minimum ISR. Sorted.
         """
 
+    @_builtins.property
+    def acl_ignoring_broker_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """If there are ACLs, the running brokers that have reported that they have no authorizer. Sorted."""
+
     def __init__(
         self,
         *,
@@ -470,10 +478,12 @@ class DescribeClusterResponse(_message.Message):
         missing_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
         non_preferred_leader_count: _builtins.int = ...,
         is_expiry_paused: _builtins.bool = ...,
+        acl_ignoring_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
+        is_port_open: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "controllers", b"controllers", "header", b"header", "is_expiry_paused", b"is_expiry_paused", "missing_broker_ids", b"missing_broker_ids", "non_preferred_leader_count", b"non_preferred_leader_count", "offline_partition_count", b"offline_partition_count", "partition_count", b"partition_count", "topic_count", b"topic_count", "under_min_isr_partition_count", b"under_min_isr_partition_count", "under_replicated_partition_count", b"under_replicated_partition_count", "writable_partition_counts", b"writable_partition_counts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_ignoring_broker_ids", b"acl_ignoring_broker_ids", "brokers", b"brokers", "controllers", b"controllers", "header", b"header", "is_expiry_paused", b"is_expiry_paused", "is_port_open", b"is_port_open", "missing_broker_ids", b"missing_broker_ids", "non_preferred_leader_count", b"non_preferred_leader_count", "offline_partition_count", b"offline_partition_count", "partition_count", b"partition_count", "topic_count", b"topic_count", "under_min_isr_partition_count", b"under_min_isr_partition_count", "under_replicated_partition_count", b"under_replicated_partition_count", "writable_partition_counts", b"writable_partition_counts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1456,8 +1456,11 @@ class CheckInRequest(_message.Message):
     APPLIED_FIELD_NUMBER: _builtins.int
     CLOCK_REPORT_FIELD_NUMBER: _builtins.int
     MAY_WAIT_FIELD_NUMBER: _builtins.int
+    IGNORES_ACLS_FIELD_NUMBER: _builtins.int
     may_wait: _builtins.bool
     """Whether the controller should delay its response by a few seconds."""
+    ignores_acls: _builtins.bool
+    """Whether the broker has no authorizer. False if it is too old to say so."""
     @_builtins.property
     def caller(self) -> Global___Caller:
         """The broker."""
@@ -1479,10 +1482,11 @@ class CheckInRequest(_message.Message):
         applied: Global___OffsetAndEpoch | None = ...,
         clock_report: Global___ClockReport | None = ...,
         may_wait: _builtins.bool = ...,
+        ignores_acls: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "caller", b"caller", "clock_report", b"clock_report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "caller", b"caller", "clock_report", b"clock_report", "may_wait", b"may_wait"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "caller", b"caller", "clock_report", b"clock_report", "ignores_acls", b"ignores_acls", "may_wait", b"may_wait"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

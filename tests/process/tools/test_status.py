@@ -6,11 +6,14 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
 from confluent_kafka import Producer
+from google.protobuf.json_format import ParseDict
 
 from klamm.common.errors import KlammError
 from klamm.v1 import admin_pb2 as admin
+from klamm.v1.admin_pb2_grpc import AdminServiceStub
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC
 from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S, until
@@ -148,3 +151,21 @@ def failed_writes(cluster: Running, topics: list[str], timeout_ms: int) -> int:
             )
     assert producer.flush(2 * PROCESSES_S) == 0
     return sum(error is not None for error in errors)
+
+
+def test_acls_that_no_broker_enforces_do_not_look_enforced(tmp_path: Path) -> None:
+    with running(tmp_path / "dir", controllers=1, brokers=2, secure=False) as cluster:
+
+        def notes() -> str:
+            status = klamm("status", "-o", "json", "--dir", str(cluster.directory))[1]
+            return " ".join(json.loads(status)["notes"])
+
+        assert "ACLs" not in notes()
+        acl = {"resource_type": 2, "resource_name": "a", "pattern_type": 3, "host": "*"}
+        acl |= {"principal": "User:a", "operation": 3, "permission": 2}
+        with grpc.insecure_channel(cluster.address("controller-1")) as channel:
+            request = ParseDict({"added": [acl]}, admin.AlterAclsRequest())
+            response = AdminServiceStub(channel).AlterAcls(request, timeout=PROCESSES_S)
+        assert [added.error_code for added in response.added] == [0]
+        assert response.warning.startswith("ACLs have no effect on broker-1 and broker-2.")
+        assert response.warning in notes()
