@@ -19,7 +19,8 @@ BROKERS_MAX = 100
 
 _QUANTITY = r"^[0-9]+(\.[0-9]+)?(m|k|[MGTPE]|[KMGTPE]i)?$"
 _VOLUME_SIZE = r"^[0-9]+(\.[0-9]+)?(k|[MGT]|[KMGT]i)?$"
-_OPTIONAL = ("global", "resources", "settings")
+_OPTIONAL = ("global", "resources", "settings", "forceRevision")
+"""With --reuse-values, a value that the installed chart lacks gets no default."""
 
 
 def values_schema() -> str:
@@ -59,11 +60,15 @@ def values_schema() -> str:
             keep={"type": "boolean"},
         ),
         "hold": {"type": "array", "items": {"type": "integer"}},
+        "forceRevision": {"type": "integer", "minimum": 0},
         "nodeSelector": strings,
         "tolerations": {"type": "array", "items": toleration},
         "priorityClassName": {"type": "string"},
         "podAnnotations": strings,
-        "networkPolicy": _all_of(enabled={"type": "boolean"}, clients=peers, monitoring=peers),
+        "networkPolicy": {
+            "required": ["enabled", "clients", "monitoring"],
+            **_some_of(enabled={"type": "boolean"}, clients=peers, admins=peers, monitoring=peers),
+        },
         "localPortBase": {"type": "integer", "minimum": 1_024, "maximum": 65_000},
         "console": {"type": "boolean"},
         "global": {"description": "Set by Helm when this chart is a subchart."},

@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from tests.baseline.source import BASELINE
 from tests.container_logs import following_logs
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
@@ -37,7 +38,7 @@ LAYOUTS = {
 """The pod of a fourth broker, and the ids of all four."""
 PLACED = (
     r"nodeSelector.kubernetes\.io/os=linux,tolerations[0].key=spot,tolerations[0].operator=Exists,"
-    "podAnnotations.team=shop,networkPolicy.enabled=true"
+    "podAnnotations.team=shop"
 )
 RECORDS = 100
 CONTAINER_ID = r'jsonpath={.metadata.name} {.status.containerStatuses[0].containerID}{"\n"}'
@@ -253,6 +254,46 @@ def test_upgrades_and_installs_that_cannot_work_do_no_harm(layout: str) -> None:
     assert volumes() == kept
     helm("uninstall", "klamm", "--wait")
     until(lambda: not volumes(), "the volumes to be deleted", every_s=1)
+
+
+def test_an_upgrade_takes_down_no_second_controller() -> None:
+    layout = "combined=false"
+    first = "klamm-controller-1"
+    helm("install", "klamm", CHART, "--wait", "--set-string", image())
+    upgrade("hold={1}")
+    delete_pod(first)
+    until(lambda: not pods().get(first), "the first controller to be down", every_s=1)
+    before = pods()
+    changed = r"settings.num\.partitions=2"
+    refusal = rf"would restart klamm-controller-2 while {first} is not ready.* forceRevision=3"
+    with pytest.raises(RuntimeError, match=refusal):
+        upgrade(changed)
+    assert {**pods(), first: ""} == {**before, first: ""}
+    restart(list(before), partial(upgrade, f"{changed},forceRevision=3", "--set-json=hold=[]"))
+
+    # The rollout stops at the last broker, so correcting the setting restarts no other one first.
+    key = r"settings.max\.connections\.per\.ip\.overrides"
+    upgrade(f"{key}=nonsense")
+    reason = "jsonpath={.items[*].status.containerStatuses[0].lastState.terminated.message}"
+    until(lambda: "nonsense" in kubectl("get", "pods", "-o", reason), "a failure", every_s=1)
+    kubectl("rollout", "status", "statefulset/klamm-controller")
+    restart(list(before), partial(upgrade, f"{key}=127.0.0.9:5"))
+    wait_until_ready(layout)
+
+
+def test_the_values_of_the_released_chart_can_be_reused(tmp_path: Path) -> None:
+    archive = ("git", "archive", BASELINE, "deploy/helm/klamm")
+    files = subprocess.check_output(archive, cwd=doc_pages.ROOT)
+    subprocess.run(["tar", "-x"], input=files, cwd=tmp_path, check=True)
+    released = str(tmp_path / "deploy/helm/klamm")
+    helm("install", "klamm", released, "--wait", "--set", "combined=true", "--set-string", image())
+    before = pods()
+    assert "--set networkPolicy.enabled=true" in helm("upgrade", "klamm", CHART, "--reuse-values")
+    upgrade("networkPolicy.enabled=true")
+    ports = kubectl("get", "networkpolicy", "klamm", "-o", "jsonpath={..ports[*].port}")
+    assert ports.split() == ["9092", "9464", "9465"]
+    helm("test", "klamm")
+    assert pods() == before
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)

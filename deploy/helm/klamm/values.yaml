@@ -45,19 +45,25 @@ settings: {}
 # A node that runs goes on until you delete its pod.
 hold: []
 
+# Helm refuses an upgrade that would restart a ready pod while another is down. To accept the outage, set this to
+# the revision that the error names. It has no effect on later revisions.
+forceRevision: 0
+
 # For all pods, as in Kubernetes.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
 
-# Who may connect, besides the release's own pods. Both lists have the form of `from` in a NetworkPolicy.
+# Who may connect, besides the release's own pods. The lists have the form of `from` in a NetworkPolicy.
 networkPolicy:
-  enabled: false
-  # To the brokers, and to the controllers' gRPC. The default is all pods of the namespace.
+  enabled: true
+  # To the brokers. The default is all pods of the namespace.
   clients: [{podSelector: {}}]
-  # To the metrics.
-  monitoring: [{podSelector: {}}]
+  # To the controllers' gRPC, and to the console.
+  admins: []
+  # To the metrics. The default is all namespaces.
+  monitoring: [{namespaceSelector: {}}]
 
 # Clients outside of Kubernetes reach the broker with the id N at localhost:(localPortBase + N),
 # through `kubectl port-forward`.

@@ -240,14 +240,18 @@ def test_all_pods_are_placed_and_annotated() -> None:
 
 
 def test_the_network_policy_admits_only_those_that_are_listed() -> None:
-    assert specs("NetworkPolicy", render("brokers=3")) == {}
+    assert specs("NetworkPolicy", render("networkPolicy.enabled=false")) == {}
+    assert specs("NetworkPolicy", render("brokers=3"))["klamm"]["ingress"][1:] == [
+        {"from": [{"podSelector": {}}], "ports": [{"port": 9092}]},
+        {"from": [{"namespaceSelector": {}}], "ports": [{"port": 9464}, {"port": 9465}]},
+    ]
     shop = [{"podSelector": {"matchLabels": {"app": "shop"}}}]
-    values = {"enabled": True, "clients": shop, "monitoring": []}
+    values = {"enabled": True, "clients": [], "admins": shop, "monitoring": []}
     manifests = render("brokers=3", networkPolicy=values)
     policy = specs("NetworkPolicy", manifests)["klamm"]
     assert policy["ingress"] == [
         {"from": [{"podSelector": policy["podSelector"]}]},
-        {"from": shop, "ports": [{"port": 9092}, {"port": 9093}]},
+        {"from": shop, "ports": [{"port": 9093}, {"port": 9099}]},
     ]
     for stateful_set in specs("StatefulSet", manifests).values():
         labels = stateful_set["template"]["metadata"]["labels"]

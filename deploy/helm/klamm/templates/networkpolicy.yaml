@@ -15,7 +15,11 @@ spec:
     {{- /* A rule with an empty `from` would admit everybody. */}}
     {{- with .Values.networkPolicy.clients }}
     - from: {{ toJson . }}
-      ports: [{port: 9092}, {port: 9093}]
+      ports: [{port: 9092}]
+    {{- end }}
+    {{- with .Values.networkPolicy.admins }}
+    - from: {{ toJson . }}
+      ports: [{port: 9093}, {port: 9099}]
     {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - from: {{ toJson . }}
