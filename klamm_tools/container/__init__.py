@@ -16,6 +16,7 @@ These modules use processes, files and sockets:
 
     __main__          chooses the program to run, and reports errors
     machine           inspects the real container
+    own_password      keeps a random password for a single broker
     volumes           rejects volumes with an incompatible data format
     nodes             runs a plan
     zookeeper_server  listens on ZooKeeper's port, and runs a controller in ZooKeeper's place

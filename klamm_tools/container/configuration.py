@@ -29,6 +29,13 @@ class Machine(Protocol):
 
     def exists(self, path: str) -> bool: ...
 
+    def secret(self, path: str) -> str:
+        """The text of a file, which is created with a random one if it does not exist.
+
+        Raises:
+            StartError: It cannot be read or written.
+        """
+
     def is_mounted(self, path: str) -> bool:
         """Whether a volume is mounted exactly there."""
 

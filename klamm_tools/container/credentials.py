@@ -5,7 +5,7 @@ the syntax of JAAS files in `javax.security.auth.login.Configuration`.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from klamm.common.errors import StartError
@@ -19,6 +19,8 @@ BITNAMI_JAAS_FILES = (
     "/bitnami/kafka/config/kafka_jaas.conf",
     "/opt/bitnami/kafka/config/kafka_jaas.conf",
 )
+
+DEFAULT_PASSWORD = "bitnami"  # noqa: S105 - everybody knows it
 
 _SCRAM = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 _MECHANISMS = {
@@ -43,9 +45,16 @@ class ScramUser:
 
 
 def translate(
-    config: Configuration, environment: Mapping[str, str], machine: Machine, *, is_bitnami: bool
+    config: Configuration,
+    environment: Mapping[str, str],
+    machine: Machine,
+    *,
+    is_bitnami: bool,
+    own_password: Callable[[], str],
 ) -> tuple[ScramUser, ...]:
     """Replace the keys of other images in `config`, whose `listeners` must be complete.
+
+    `own_password` is asked for the brokers' password if the file has passwords only for clients.
 
     Raises:
         StartError: A file is missing, or is not what its variable promises.
@@ -60,7 +69,7 @@ def translate(
     if not is_bitnami:
         return ()
     _translate_bitnami_stores(config, machine)
-    return _translate_bitnami_users(config)
+    return _translate_bitnami_users(config, own_password)
 
 
 def _translate_confluent_stores(config: Configuration, machine: Machine) -> None:
@@ -161,7 +170,9 @@ def _translate_bitnami_stores(config: Configuration, machine: Machine) -> None:
             config.set_default(f"ssl.{store}.password", password.text, password.origin)
 
 
-def _translate_bitnami_users(config: Configuration) -> tuple[ScramUser, ...]:
+def _translate_bitnami_users(
+    config: Configuration, own_password: Callable[[], str]
+) -> tuple[ScramUser, ...]:
     """The users of KAFKA_CLIENT_USERS and KAFKA_INTER_BROKER_USER, for PLAIN and for SCRAM."""
 
     def pop(key: str, default: str) -> str:
@@ -169,10 +180,13 @@ def _translate_bitnami_users(config: Configuration) -> tuple[ScramUser, ...]:
         return default if entry is None else entry.text
 
     has_other_users = _has_jaas(config) and config.get("client.users") is None
+    has_only_client_passwords = bool(config.get("client.passwords")) and not config.get(
+        "inter.broker.password"
+    )
     names = re.split("[,; ]+", pop("client.users", "user"))
-    passwords = re.split("[,; ]+", pop("client.passwords", "bitnami"))
+    passwords = re.split("[,; ]+", pop("client.passwords", DEFAULT_PASSWORD))
     broker_user = pop("inter.broker.user", "user")
-    broker_password = pop("inter.broker.password", "bitnami")
+    broker_password = pop("inter.broker.password", DEFAULT_PASSWORD)
     sasl_listeners = _sasl_listeners(config)
     if sasl_listeners:
         config.set_default("sasl.enabled.mechanisms", ",".join(("PLAIN", *_SCRAM)))
@@ -188,6 +202,8 @@ def _translate_bitnami_users(config: Configuration) -> tuple[ScramUser, ...]:
     ).lower()
     inter_broker_listener = inter_broker_listener or next(iter(listeners.protocols(config))).lower()
     clients = dict(zip(names, passwords, strict=True))
+    if has_only_client_passwords and inter_broker_listener in sasl_listeners:
+        broker_password = clients.get(broker_user) or own_password()
     all_users = (
         {broker_user: broker_password, **clients}
         if inter_broker_listener in sasl_listeners

@@ -1,12 +1,15 @@
 """Inspects the real container on behalf of `plan`, which does no I/O itself."""
 
 import os
+import secrets
 import socket
 import subprocess
 from functools import cached_property
 from ipaddress import ip_address
 from pathlib import Path
 
+from klamm.common.errors import StartError
+from klamm.common.private_files import replace_file
 from klamm.config.load import read_text
 
 COMMAND_TIMEOUT_S = 10
@@ -24,6 +27,22 @@ def broker_file() -> Path:
     return controllers_file().with_name("klamm-broker")
 
 
+def write_secret(path: str, text: str) -> str:
+    """Write a file that only its owner can read, and return its text.
+
+    Raises:
+        StartError.
+    """
+    try:
+        Path(path).parent.mkdir(0o700, parents=True, exist_ok=True)
+        replace_file(Path(path), text)
+    except OSError as error:
+        raise StartError(
+            f"{path} cannot be written: {error.strerror}. Set KAFKA_INTER_BROKER_PASSWORD instead."
+        ) from error
+    return text
+
+
 class RealMachine:
     """See `configuration.Machine`."""
 
@@ -36,6 +55,9 @@ class RealMachine:
 
     def exists(self, path: str) -> bool:
         return os.path.exists(path)
+
+    def secret(self, path: str) -> str:
+        return self.read(path) or write_secret(path, secrets.token_hex())
 
     def is_mounted(self, path: str) -> bool:
         return path in self._mount_points

@@ -6,6 +6,7 @@ for PID 1 unless a handler is installed, and a node takes about a second to inst
 
 import asyncio
 import json
+import os
 import re
 import secrets
 import subprocess
@@ -23,11 +24,13 @@ from klamm.config.node import bootstrap_servers
 from klamm.config.settings import Problems, resolve
 from klamm.config.sources import ConfigEntry
 from klamm.node import cancel_and_wait, while_running
+from klamm.telemetry.logs import logger
 from klamm_tools import server
 from klamm_tools.container import zookeeper_client
-from klamm_tools.container.credentials import ScramUser
-from klamm_tools.container.machine import broker_file, controllers_file
+from klamm_tools.container.credentials import DEFAULT_PASSWORD, ScramUser
+from klamm_tools.container.machine import broker_file, controllers_file, write_secret
 from klamm_tools.container.membership import Response
+from klamm_tools.container.own_password import wait_for_another_broker
 from klamm_tools.container.plan import (
     NodePlan,
     UndecidedPlan,
@@ -36,6 +39,8 @@ from klamm_tools.container.plan import (
     settings_for_cluster,
 )
 from klamm_tools.container.zookeeper_server import ZooKeeperServer
+
+_log = logger(__name__)
 
 FORMAT_TIMEOUT_S = 60
 SCRAM_ITERATIONS = 4_096
@@ -59,6 +64,8 @@ async def run(
     if isinstance(plan, NodePlan):
         if plan.connect is not None:
             return await _run_broker(plan, stop, environment)
+        if plan.password_file is not None:
+            return await _run_single_node(plan, plan.password_file, stop, environment)
         return await _run_node(plan, plan.settings, stop, environment)
     zookeeper = plan.zookeeper if isinstance(plan, UndecidedPlan) else plan
     stand_in = ZooKeeperServer(zookeeper, partial(_has_topics, plan))
@@ -74,6 +81,31 @@ async def run(
         controllers = ",".join(member.controller for member in zookeeper.ensemble.members)
         stack.enter_context(_temporary_file(controllers_file(), controllers))
         return await stand_in.run(stop, environment)
+
+
+async def _run_single_node(
+    node: NodePlan, password_file: str, stop: asyncio.Event, environment: Mapping[str, str]
+) -> int:
+    """Run a node with a random password for brokers; see `own_password`."""
+    is_not_single = asyncio.Event()
+
+    async def watch() -> None:
+        await wait_for_another_broker(BrokerConfig.from_sources(node.settings))
+        is_not_single.set()
+
+    watch_task = asyncio.create_task(watch())
+    try:
+        code = await _run_node_until(node, (stop, is_not_single), environment)
+    finally:
+        await cancel_and_wait((watch_task,))
+    if stop.is_set() or not is_not_single.is_set():
+        return code
+    write_secret(password_file, DEFAULT_PASSWORD)
+    _log.warning(
+        "restarting with the default password for brokers, because there are several: set "
+        "KAFKA_INTER_BROKER_PASSWORD on all of them"
+    )
+    return os.execv(sys.executable, sys.orig_argv)  # noqa: S606 - this very program
 
 
 def _has_topics(plan: ZooKeeperPlan | UndecidedPlan) -> bool:

@@ -45,6 +45,7 @@ from klamm_tools.container.membership import (
     Response,
     controllers_settings,
 )
+from klamm_tools.container.own_password import OwnPassword
 
 DEFAULT_CLUSTER_ID = "5L6g3nShT-eMCtK--X86sw"
 """The default of Apache's image."""
@@ -94,6 +95,8 @@ class NodePlan:
     format_arguments: tuple[str, ...] = ()
     """If there are any, `kafka-storage format` has to run with them first."""
     scram_users: tuple[ScramUser, ...] = ()
+    password_file: str | None = None
+    """Set if the brokers' password is a random one; see `own_password`."""
     connect: ZooKeeperConnect | None = None
 
 
@@ -299,8 +302,11 @@ def _plan_node(
         port = listeners.add_controller_listener(config)
         if is_standalone and config.get("controller.quorum.voters") is None:
             config.set_default("controller.quorum.bootstrap.servers", f"localhost:{port}")
-    users = credentials.translate(config, environment, machine, is_bitnami=is_bitnami)
     directory, meta_properties = _choose_storage(config, machine)
+    password = OwnPassword(config, directory, machine)
+    users = credentials.translate(
+        config, environment, machine, is_bitnami=is_bitnami, own_password=password.get
+    )
     if is_standalone or is_bitnami or is_wurstmeister:
         _default_to_no_rebalance_delay(config)
     if connect is None:
@@ -315,6 +321,7 @@ def _plan_node(
             directory=directory,
             format_arguments=arguments,
             scram_users=users,
+            password_file=password.random_file,
         )
     request = _request(config, connect, meta_properties)
     zookeeper = ZooKeeperConnect(

@@ -104,3 +104,24 @@ def test_health_checks_and_users_of_other_images(up: Callable[[str], Project]) -
     }
     for count, mechanism in enumerate(("PLAIN", "SCRAM-SHA-512"), start=1):
         assert len(round_trip(mechanism, count, **alice, **{"sasl.mechanism": mechanism})) == count
+
+
+def test_only_several_brokers_keep_bitnamis_password(up: Callable[[str], Project]) -> None:
+    def succeeds(user: str, password: str, command: str) -> bool:
+        settings = (
+            "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n"
+            f'sasl.jaas.config=M required username="{user}" password="{password}";'
+        )
+        script = f'echo "$0" > /tmp/c; {command} --command-config /tmp/c --bootstrap-server :9092'
+        inside = ["docker", "exec", container("kafka"), "sh", "-c", script, settings]
+        return not subprocess.run(inside, timeout=PROCESSES_S, check=False).returncode
+
+    project = up("client-passwords")
+    until(lambda: succeeds("alice", "secret", "kafka-topics --list"), "the broker")
+    assert not succeeds("user", "bitnami", "kafka-topics --list")
+
+    project.run("up", "-d", "second")
+    until(lambda: succeeds("user", "bitnami", "kafka-topics --list"), "the default password")
+    create = "kafka-topics --create --if-not-exists --topic orders --replica-assignment 1:2,2:1"
+    until(lambda: succeeds("alice", "secret", create), "the second broker")
+    assert succeeds("alice", "secret", "seq 9 | klamm produce orders --timeout 60")

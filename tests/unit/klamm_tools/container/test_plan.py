@@ -39,6 +39,9 @@ class Container:
     def exists(self, path: str) -> bool:
         return any(name == path or name.startswith(f"{path}/") for name in self.files)
 
+    def secret(self, path: str) -> str:
+        return self.files.get(path, "random")
+
     def is_mounted(self, path: str) -> bool:
         return self.files.get(path) in (MOUNTED, READ_ONLY)
 
@@ -267,6 +270,36 @@ def test_bitnamis_users_exist_for_plain_and_scram() -> None:
     assert {(user.mechanism[-3:], user.name, user.password) for user in node.scram_users} == {
         (bits, *user) for bits in ("256", "512") for user in (("a", "x"), ("b", "y"))
     }
+
+
+@pytest.mark.parametrize(
+    ("variables", "stored", "password"),
+    [
+        ("", None, "random"),
+        ("", "earlier", "earlier"),
+        ("", "bitnami", "bitnami"),
+        ("KAFKA_INTER_BROKER_PASSWORD=own", None, "own"),
+        ("KAFKA_CLIENT_USERS=user", None, "x"),
+        ("KAFKA_CLIENT_PASSWORDS=", None, "bitnami"),
+        ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS=1@a:9093,2@b:9093", None, "bitnami"),
+        ("KAFKA_CFG_PROCESS_ROLES=broker", None, "bitnami"),
+    ],
+)
+def test_a_single_node_with_client_passwords_has_no_default_one(
+    variables: str, stored: str | None, password: str
+) -> None:
+    single = (
+        "KAFKA_CFG_NODE_ID=1 KAFKA_CFG_PROCESS_ROLES=controller,broker KAFKA_CLIENT_USERS=a "
+        "KAFKA_CLIENT_PASSWORDS=x KAFKA_CFG_CONTROLLER_QUORUM_VOTERS=1@a:9093 "
+        "KAFKA_CFG_LISTENERS=SASL_PLAINTEXT://:9092,CONTROLLER://:9093 "
+        "KAFKA_CFG_SASL_MECHANISM_INTER_BROKER_PROTOCOL=PLAIN"
+    )
+    files = {"/var/lib/klamm/inter-broker-password": stored} if stored else {}
+    node = planned(f"{single} {variables}", files)
+    assert isinstance(node, NodePlan)
+    assert {user.password for user in node.scram_users if user.name == "user"} == {password}
+    assert f' password="{password}" ' in started(node)[PLAIN_KEY]
+    assert (node.password_file is not None) == (password in ("random", "earlier"))
 
 
 def test_only_an_empty_directory_is_formatted() -> None:
