@@ -10,6 +10,8 @@ import socket
 from collections import Counter
 from contextlib import suppress
 
+import grpc
+
 from klamm.config.listeners import normalize_address
 from klamm.telemetry.logs import logger
 
@@ -45,6 +47,11 @@ def by_host(port: int) -> Counter[str]:
 
 async def warn_near_limit(port: int, limit: int) -> None:
     """Log when the connection count nears `limit` and when it drops again, until cancelled."""
+    if tuple(map(int, grpc.__version__.split(".")[:2])) < (1, 63):
+        _log.warning(
+            "the number of connections has no limit: that needs grpcio 1.63 or later",
+            installed=grpc.__version__,
+        )
     is_near = False
     while True:
         await asyncio.sleep(INTERVAL_S)

@@ -104,6 +104,20 @@ def load(config: TlsConfig) -> Material:
     )
 
 
+def needs_intermediates(material: Material) -> bool:
+    """Whether a server with the same truststore needs more than the first certificate."""
+    from cryptography import x509
+
+    if not material.certificates:
+        return False
+    own, *issuers = x509.load_pem_x509_certificates(material.certificates)
+    return any(
+        issuer.subject == own.issuer != issuer.issuer
+        and _as_pem([issuer]) not in material.authorities
+        for issuer in issuers
+    )
+
+
 def server_context(config: TlsConfig, material: Material) -> ServerContext:
     """Create the context for a listener.
 
@@ -387,7 +401,18 @@ def _unusable(config: TlsConfig, store: str, what: str, error: Exception) -> Sta
             f"ssl.{store} of {config.listener}: OpenSSL considers the certificate in {where} too "
             "weak. Create one with a 2048-bit RSA key or an EC key, and sign it with SHA-256."
         )
+    if store == "keystore" and config.keystore_key and _lacks_pem_on_one_line(config.keystore_key):
+        return StartError(
+            f"ssl.keystore.key of {config.listener} is on one line, which needs cryptography 45 or "
+            "later: upgrade that package, or end each line of the key with \\n."
+        )
     return StartError(
         f"ssl.{store} of {config.listener}: {what} cannot be read from {where}: {error}. Is the "
         "password correct?"
     )
+
+
+def _lacks_pem_on_one_line(pem: str) -> bool:
+    import cryptography
+
+    return "\n" not in pem.strip() and int(cryptography.__version__.partition(".")[0]) < 45

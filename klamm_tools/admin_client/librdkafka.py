@@ -269,15 +269,17 @@ def security_settings(security: LinkSecurity) -> dict[str, str]:
     """How to connect, in librdkafka's names.
 
     Raises:
-        StartError: A certificate cannot be read.
+        StartError: A certificate cannot be read, or the installed librdkafka is too old to log in.
     """
     tls = security.tls
     login = security.login
     settings = {"security.protocol": security.protocol}
     if tls is not None:
-        from klamm.security.tls import load
+        from klamm.security.tls import load, needs_intermediates
 
         material = load(tls)
+        if needs_intermediates(material):
+            _require((2, 8, 0), "A certificate from an intermediate authority")
         settings |= {
             "ssl.ca.pem": material.authorities.decode(),
             "ssl.certificate.pem": material.certificates.decode(),
@@ -285,12 +287,27 @@ def security_settings(security: LinkSecurity) -> dict[str, str]:
             "ssl.endpoint.identification.algorithm": "https" if tls.checks_hosts else "none",
         }
     if login is not None:
+        if login.mechanism.startswith("SCRAM"):
+            _require((2, 6, 1), "SCRAM")
         settings |= {
             "sasl.mechanism": login.mechanism,
             "sasl.username": login.user,
             "sasl.password": login.password,
         }
     return {key: text for key, text in settings.items() if text}
+
+
+def _require(version: tuple[int, int, int], feature: str) -> None:
+    """An older librdkafka would only say that no broker responds."""
+    from confluent_kafka import libversion
+
+    name, number = libversion()
+    if tuple(number.to_bytes(4)[:3]) < version:
+        needed = ".".join(map(str, version))
+        raise StartError(
+            f"{feature} needs confluent-kafka {needed} or later, but its library is {name}: run "
+            f"`pip install 'confluent-kafka>={needed}'`."
+        )
 
 
 def headers_of(message: "Message") -> list[tuple[str, bytes | None]] | None:
