@@ -287,8 +287,10 @@ def test_the_values_of_the_released_chart_can_be_reused(tmp_path: Path) -> None:
     subprocess.run(["tar", "-x"], input=files, cwd=tmp_path, check=True)
     released = str(tmp_path / "deploy/helm/klamm")
     helm("install", "klamm", released, "--wait", "--set", "combined=true", "--set-string", image())
+    notes = helm("upgrade", "klamm", CHART, "--reuse-values")
+    assert "--set networkPolicy.enabled=true" in notes
+    kubectl("rollout", "status", "statefulset")
     before = pods()
-    assert "--set networkPolicy.enabled=true" in helm("upgrade", "klamm", CHART, "--reuse-values")
     upgrade("networkPolicy.enabled=true")
     ports = kubectl("get", "networkpolicy", "klamm", "-o", "jsonpath={..ports[*].port}")
     assert ports.split() == ["9092", "9464", "9465"]
