@@ -47,6 +47,7 @@ from klamm.config.broker import BrokerConfig
 from klamm.controller_client.client import ControllerClient
 from klamm.directory import DataDirectory
 from klamm.faults.messages import AdvanceTime
+from klamm.metadata.access import ScramUser
 from klamm.metadata.delta import MetadataDelta
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.loader import MetadataLoader
@@ -112,8 +113,7 @@ class Broker:
         """
         self.tasks: list[asyncio.Task[None]] = []
         """Tasks that run as long as the broker does; if one ends, the broker stops."""
-        self.on_users_changed: Callable[[], None] = lambda: None
-        """Called once `loader.image` has other SCRAM credentials."""
+        self.on_users_deleted: Callable[[set[ScramUser]], None] = lambda _: None
         self._config = config
         self._directory = directory
         self._clock = clock
@@ -166,7 +166,6 @@ class Broker:
         self._dynamic_config = DynamicConfigPublisher(config)
         self._publications = Publications()
         self.loader = MetadataLoader((self,))
-        self._users = self.loader.image.scram
         self.follower = new_follower(self.loader, wait_applied=self._publications.wait_complete)
         self._unfenced_in_image = asyncio.Event()
         """Set once the metadata image shows this process's registration as unfenced."""
@@ -285,9 +284,8 @@ class Broker:
 
     def publish(self, delta: MetadataDelta, image: MetadataImage) -> None:
         """Apply a metadata change to every part of the broker, in steps if it is large."""
-        if image.scram is not self._users:
-            self._users = image.scram
-            self.on_users_changed()
+        if delta.users_deleted:
+            self.on_users_deleted(delta.users_deleted)
         self._publications.add(self._publish_in_steps(delta, image))
 
     def _publish_in_steps(self, delta: MetadataDelta, image: MetadataImage) -> Iterator[None]:

@@ -132,6 +132,7 @@ class Authentication:
         self._authenticated_mechanism = ""
         self._scram: scram.ServerSession | None = None
         self._scram_user = ""
+        self._scram_credential: ScramCredential | None = None
         self._token_refusal = ""
         """Why the last token was refused."""
         self._authenticated_ms = 0
@@ -146,11 +147,10 @@ class Authentication:
         return self._sasl.failure_delay_ms
 
     @property
-    def is_user_deleted(self) -> bool:
-        """Whether the client has logged in with a SCRAM password that no longer exists."""
+    def scram_user(self) -> ScramUser | None:
+        """The SCRAM password with which the client has logged in, if any."""
         mechanism = _SCRAM_MECHANISMS.get(self._authenticated_mechanism)
-        user = self.principal.removeprefix(USER)
-        return mechanism is not None and (user, mechanism) not in self._authenticator.users()
+        return None if mechanism is None else (self.principal.removeprefix(USER), mechanism)
 
     def rejection_reason(self, api_key: int) -> str:
         """Return why a request must not be answered, or an empty string if it may be."""
@@ -286,12 +286,11 @@ class Authentication:
             session = scram.ServerSession(mechanism, secrets.token_urlsafe(scram.NONCE_BYTES))
             self._scram_user = session.user(message)
             self._scram = session
-            return session.challenge(
-                message, self._authenticator.credential((self._scram_user, mechanism))
-            )
+            self._scram_credential = self._authenticator.credential((self._scram_user, mechanism))
+            return session.challenge(message, self._scram_credential)
         signature = self._scram.verify(message)
-        if (self._scram_user, mechanism) not in self._authenticator.users():
-            raise AuthenticationError(f"{self._scram_user} was deleted during the login")
+        if self._authenticator.users().get((self._scram_user, mechanism)) != self._scram_credential:
+            raise AuthenticationError(f"{self._scram_user} was changed or deleted during the login")
         return AuthenticatedUser(self._scram_user, signature)
 
     async def _handle_oauthbearer(self, message: bytes) -> bytes | AuthenticatedUser:

@@ -179,10 +179,10 @@ class Listeners:
             log.info("listening", listener=name, port=port)
         self._sweep_later(loop)
 
-    def close_deleted_users(self) -> None:
-        """Close the connections whose SCRAM password no longer exists."""
+    def close_deleted_users(self, users: set[ScramUser]) -> None:
+        """Close the connections that have logged in with these passwords."""
         for connection in list(self._connections):
-            connection.abort_if_user_deleted()
+            connection.abort_if_user_in(users)
 
     async def stop(self, timeout_ms: int) -> None:
         """Stop accepting connections and requests, send the responses of those being handled, and

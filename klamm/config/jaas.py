@@ -11,6 +11,7 @@ _MODULE = re.compile(
 _OPTION = re.compile(
     r"""\s+([\w.$@-]+)\s*=\s*(?:"((?:\\.|[^"\\])*)"|'((?:\\.|[^'\\])*)'|([^\s"';]+))"""
 )
+_COMMENT = re.compile(r"/[/*]")
 _ESCAPE = re.compile(r"\\(?:([0-3][0-7]{2}|[0-7]{1,2})|(.))")
 _CONTROLS = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 
@@ -24,6 +25,8 @@ def options_of(text: str) -> dict[str, str] | None:
     position = 0
     while match := _OPTION.match(module[1], position):
         name, in_double_quotes, in_single_quotes, bare = match.groups("")
+        if _COMMENT.search(bare):  # Java would end the value there.
+            return None
         options[name] = bare or _ESCAPE.sub(_unescaped, in_double_quotes or in_single_quotes)
         position = match.end()
     return None if module[1][position:].strip() else options

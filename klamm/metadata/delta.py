@@ -14,6 +14,7 @@ from typing import TypeVar, assert_never
 from klamm.common.frozen import replace as copied
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.persistent_map import Map
+from klamm.metadata.access import ScramUser
 from klamm.metadata.image import (
     BrokerImage,
     ConfigResource,
@@ -73,6 +74,9 @@ class MetadataDelta:
         """The complete new configs of each resource that changed."""
         self.quotas_changed: dict[QuotaEntity, Map[str, float]] = {}
         """The complete new quotas of each entity that changed."""
+        self.users_deleted: set[ScramUser] = set()
+        """The SCRAM passwords that were deleted, even if they were set again. A snapshot cannot
+        tell that from a change, so it also lists the changed ones."""
         self._names: dict[str, TopicId] = {}
         self._unchanged_since = image.unchanged_since
         self._altered: dict[str, Offset | None] = {}
@@ -321,6 +325,7 @@ class MetadataDelta:
             self._scram = self._scram.set(user, credential)
         elif user in self._scram:
             self._scram = self._scram.delete(user)
+            self.users_deleted.add(user)
 
 
 def _merged(before: Map[_Key, _Value], changed: Mapping[_Key, _Value | None]) -> Map[_Key, _Value]:

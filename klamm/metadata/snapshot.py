@@ -99,6 +99,9 @@ def difference(before: MetadataImage, after: MetadataImage) -> MetadataDelta:
     for entity, quotas in after.quotas.items():
         if before.quotas.get(entity) != quotas:
             delta.quotas_changed[entity] = quotas
+    for user, credential in before.scram.items():
+        if after.scram.get(user) != credential:
+            delta.users_deleted.add(user)
     delta.set_other_fields(after)
     return delta
 

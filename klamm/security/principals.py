@@ -38,6 +38,8 @@ class _Rule:
     """A rule. Without a pattern, it is DEFAULT, which keeps the subject as it is."""
 
     pattern: re.Pattern[str] | None
+    former_pattern: re.Pattern[str] | None = None
+    """The same, but \\w and the like are not limited to ASCII."""
     replacement: str = ""
     """In Java's syntax."""
     case: str = ""
@@ -51,9 +53,9 @@ class _Rule:
         return self._in_case(self.pattern.sub(_python_template(self.replacement), subject))
 
     def former_name(self, subject: str) -> str | None:
-        if self.pattern is None:
+        if self.former_pattern is None:
             return subject
-        if match := self.pattern.fullmatch(subject):
+        if match := self.former_pattern.fullmatch(subject):
             with suppress(re.error, IndexError):  # Those nodes did not start with this rule.
                 return self._in_case(match.expand(_GROUP.sub(r"\\g<\1>", self.replacement)))
         return None
@@ -111,6 +113,8 @@ def _rule(text: str) -> _Rule:
             f"contains {text!r}, but {operator[1]} within […] is not supported: list the "
             "characters in one class, and put a backslash before a literal [ or &"
         )
+    if "$" in _GROUP_OR_ESCAPE.sub("", replacement):
+        raise ValueError(f"contains {text!r}: write $1 for a group, and \\$ for a dollar sign")
     try:
         compiled = re.compile(pattern, re.ASCII)  # In Java, \w and (?i) know only ASCII.
         compiled.sub(_python_template(replacement), "")
@@ -118,7 +122,7 @@ def _rule(text: str) -> _Rule:
         raise ValueError(
             f"contains {text!r}, which is not a valid regular expression: {error}"
         ) from None
-    return _Rule(compiled, replacement, case)
+    return _Rule(compiled, re.compile(pattern), replacement, case)
 
 
 def _python_template(replacement: str) -> str:

@@ -116,6 +116,15 @@ def bootstrap_servers_of(brokers: "Iterable[metadata.Broker]", security_protocol
     )
 
 
+def are_secured(brokers: "Iterable[metadata.Broker]") -> bool:
+    """Whether any of these brokers has a listener with TLS or SASL."""
+    return any(
+        endpoint.security_protocol not in ("", "PLAINTEXT")
+        for broker in brokers
+        for endpoint in broker.endpoints
+    )
+
+
 async def all_pages(
     call: Callable[[Any, int], Awaitable[Response]], request: Any, timeout_ms: int
 ) -> Response:

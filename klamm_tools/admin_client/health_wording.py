@@ -9,6 +9,7 @@ from klamm.config.restore_keys import PAUSE_NOTE
 from klamm.quorum_status.periodic_task import REPAIR_GUIDE
 from klamm.quorum_status.status import QuorumState, QuorumStatus
 from klamm.security.wording import OPEN_PORT_NOTE, ignored_acls_note
+from klamm_tools.admin_client.controllers import are_secured
 from klamm_tools.admin_client.health import Answer, Health, Metadata, Writes
 
 if TYPE_CHECKING:
@@ -48,14 +49,9 @@ def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
 
 def cluster_notes(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[str]:
     """Return the notes that follow the three answers."""
-    are_brokers_secured = any(
-        endpoint.security_protocol != "PLAINTEXT"
-        for broker in cluster.brokers
-        for endpoint in broker.endpoints
-    )
     notes = [
         PAUSE_NOTE if cluster.is_expiry_paused else "",
-        OPEN_PORT_NOTE if cluster.is_port_open and are_brokers_secured else "",
+        OPEN_PORT_NOTE if cluster.is_port_open and are_secured(cluster.brokers) else "",
         ignored_acls_note(cluster.acl_ignoring_broker_ids),
     ]
     return [*filter(None, notes), *imbalance(cluster, quorum)]

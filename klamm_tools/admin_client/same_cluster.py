@@ -33,6 +33,8 @@ class Brokers:
     identity: Identity = ANY_CLUSTER
     """ANY_CLUSTER if the user has named the cluster by `servers`."""
     timeout_s: float = TIMEOUT_S
+    are_secured: bool = False
+    """Whether a controller has said that one of them uses TLS or SASL."""
 
     async def for_librdkafka(self) -> str:
         """Check all advertised brokers in advance, for a client that cannot do so when it connects.

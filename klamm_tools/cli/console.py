@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from klamm.common.errors import HandshakeError, UnreachableError
+from klamm.config.security import PLAIN_TEXT
 from klamm.controller_client.current_client import CurrentClient
 from klamm_tools.cli import target
 from klamm_tools.cli.network import Network, network_of
@@ -66,7 +67,8 @@ def console(
     cluster = target.find(directory, controller, None)
     brokers = _find_brokers(network_of(context), cluster, timeout)
     listener = listening.listen(host, port, allow_read_only=cluster.directory is None)
-    listener = listener.for_cluster(cluster.security)
+    if cluster.security != PLAIN_TEXT or brokers.are_secured:
+        listener = listener.with_token()
 
     def connect() -> ControllerClient:
         transport = Transport(cluster.security.tls)

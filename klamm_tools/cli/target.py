@@ -32,7 +32,7 @@ from klamm.common.identity import Identity
 from klamm.config.listeners import format_address, parse_bootstrap_servers
 from klamm.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.net import lookups
-from klamm_tools.admin_client.controllers import ControllerApi, bootstrap_servers_of
+from klamm_tools.admin_client.controllers import ControllerApi, are_secured, bootstrap_servers_of
 from klamm_tools.cli import diagnosis
 from klamm_tools.cli.network import Network
 from klamm_tools.local_cluster.processes import cluster_file, credentials, state
@@ -351,6 +351,7 @@ def brokers(
             target.security,
             Identity(listed.header.cluster_id, listed.header.cluster_uid),
             timeout_s=timeout_s,
+            are_secured=are_secured(listed.brokers),
         )
 
     local = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)

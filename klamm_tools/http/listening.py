@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 
 from klamm.common.errors import StartError
-from klamm.config.security import PLAIN_TEXT, LinkSecurity
 
 LOCAL = ("localhost", "127.0.0.1", "::1")
 """Host names for clients on this machine."""
@@ -26,9 +25,9 @@ class HttpListener:
     """Such a token only keeps other users of this machine out. It opens nothing to other machines,
     because nobody has chosen that."""
 
-    def for_cluster(self, security: LinkSecurity) -> "HttpListener":
-        """Make up a token if there is none, and the server would lend its credentials to anyone."""
-        if self.token is not None or security == PLAIN_TEXT:
+    def with_token(self) -> "HttpListener":
+        """Make up a token if there is none. The server of a secured cluster needs one."""
+        if self.token is not None:
             return self
         return replace(self, token=secrets.token_urlsafe(), is_token_made_up=True)
 

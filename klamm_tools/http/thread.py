@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import aclosing, contextmanager, suppress
 
+from klamm.config.security import PLAIN_TEXT
 from klamm.controller_client.current_client import CurrentClient
 from klamm_tools.admin_client.same_cluster import Brokers
 from klamm_tools.http.listening import HttpListener, listen
@@ -25,7 +26,8 @@ def serving(listener: HttpListener, harness: Harness) -> Iterator[str]:
     Close the cluster before leaving the block, or gRPC would call into the event loop of a thread
     that has ended.
     """
-    listener = listener.for_cluster(harness.security)
+    if harness.security != PLAIN_TEXT:
+        listener = listener.with_token()
     loop = asyncio.new_event_loop()
     task = loop.create_task(_serve(listener, harness))
 

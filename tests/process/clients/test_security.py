@@ -224,7 +224,8 @@ def test_deleting_a_user_ends_its_connections(node: SecuredNode) -> None:
 
     alter(UserScramCredentialUpsertion("bob", info, b"bob-secret"))
     bob = AdminClient(node.confluent("SCRAM-SHA-512", "bob"))
-    bob.list_topics(timeout=PROCESSES_S)
+    # This opens a connection to the broker itself. The client closes that for bootstrapping.
+    assert not bob.list_consumer_groups(request_timeout=PROCESSES_S).result().errors
     alter(UserScramCredentialDeletion("bob", ScramMechanism.SCRAM_SHA_512))
     node.wait_logged("the password of User:bob was deleted")
 

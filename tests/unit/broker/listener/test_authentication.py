@@ -10,8 +10,14 @@ import pytest
 
 from broker.listener.authentication import Authentication, AuthenticationError, Authenticator
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import Offset
+from klamm.common.persistent_map import Map
 from klamm.config.security import ListenerSecurity, SaslConfig
 from klamm.metadata.access import ScramCredential, ScramMechanism, ScramUser
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY
+from klamm.metadata.records import UserScramCredentialRecord
+from klamm.metadata.snapshot import difference
 from klamm.protocol.api import ApiKey
 from klamm.security import scram
 from klamm.security.scram import ClientSession
@@ -185,22 +191,29 @@ async def test_a_second_token_at_the_same_time_does_not_prolong_the_session(
     assert second.code is ErrorCode.ILLEGAL_SASL_STATE
 
 
-@pytest.mark.parametrize("is_during_login", [False, True])
-async def test_only_a_deletion_ends_a_session(
-    clock: FakeClock, monkeypatch: pytest.MonkeyPatch, is_during_login: bool
+async def test_a_password_that_is_deleted_during_a_login_does_not_work(
+    clock: FakeClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = connected(clock)
     session = ClientSession(SHA_256, "alice", "secret", "nonce")
     client.choose_mechanism(SCRAM)
     challenge, _ = await client.authenticate(session.first())
-    if is_during_login:
-        monkeypatch.delitem(USERS, ("alice", SHA_256))
-        with pytest.raises(AuthenticationError, match="deleted"):
-            await client.authenticate(session.prove(challenge))
-        return
-    await client.authenticate(session.prove(challenge))
-    changed = scram.credential(SHA_256, bytes(32), b"salt", 4_096)
-    monkeypatch.setitem(USERS, ("alice", SHA_256), changed)
-    verdicts = [client.is_user_deleted]
     monkeypatch.delitem(USERS, ("alice", SHA_256))
-    assert [*verdicts, client.is_user_deleted] == [False, True]
+    with pytest.raises(AuthenticationError, match="deleted"):
+        await client.authenticate(session.prove(challenge))
+
+
+def test_only_a_deletion_ends_sessions_even_if_a_new_password_follows() -> None:
+    ((alice, old),) = USERS.items()
+    new = scram.credential(SHA_256, bytes(32), b"salt", 4_096)
+    before = replace(EMPTY, scram=Map({alice: old}))
+
+    def deleted(*credentials: ScramCredential | None) -> set[ScramUser]:
+        delta = MetadataDelta(before)
+        for credential in credentials:
+            delta.replay(UserScramCredentialRecord(alice, credential), Offset(0))
+        return delta.users_deleted
+
+    assert (deleted(new), deleted(None), deleted(None, new)) == (set(), {alice}, {alice})
+    assert difference(before, before).users_deleted == set()
+    assert difference(before, replace(EMPTY, scram=Map({alice: new}))).users_deleted == {alice}

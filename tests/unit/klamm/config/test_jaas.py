@@ -21,7 +21,8 @@ def test_a_value(written: str, value: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["M required a=b", "M a=b;", "M required a;", r"M required a='\';"]
+    "text",
+    ["M required a=b", "M required a=b//c\n;", "M a=b;", "M required a;", r"M required a='\';"],
 )
 def test_other_text_is_refused(text: str) -> None:
     assert options_of(text) is None

@@ -74,7 +74,13 @@ def test_a_user_keeps_the_name_that_stored_acls_may_have(
 
 def test_word_characters_are_ascii() -> None:
     rules = PrincipalRules(r"RULE:^CN=(\w+)$/$1/,DEFAULT")
-    assert rules.principals(Subject("CN=ü", "CN=ü")).principal == "User:CN=ü"
+    assert rules.principals(Subject("CN=ü", "CN=ü")) == ("User:CN=ü", "User:ü")
+
+
+@pytest.mark.parametrize("replacement", ["${1}", "$1$"])
+def test_a_replacement_that_java_cannot_apply_is_refused(replacement: str) -> None:
+    with pytest.raises(ValueError, match="for a dollar sign"):
+        PrincipalRules(f"RULE:^CN=(.*)$/{replacement}/")
 
 
 @pytest.mark.parametrize("pattern", ["[a-z&&[^b]]", "[a-z[0-9]]"])

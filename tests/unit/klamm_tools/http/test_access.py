@@ -1,12 +1,9 @@
 """Who may use the HTTP port."""
 
-from unittest.mock import Mock
-
 import pytest
 from starlette.requests import Request
 
 from klamm.common.errors import StartError
-from klamm.config.security import PLAIN_TEXT, LinkSecurity, Login
 from klamm_tools.http.access import Access, refusal
 from klamm_tools.http.listening import TOKEN_VARIABLE, listen
 
@@ -84,8 +81,7 @@ def test_a_made_up_token_opens_nothing_to_other_machines(monkeypatch: pytest.Mon
     monkeypatch.delenv(TOKEN_VARIABLE, raising=False)
     opened = listen("0.0.0.0", 0, allow_read_only=True)
     with opened.socket:
-        assert opened.for_cluster(PLAIN_TEXT).token is None
-        secured = opened.for_cluster(LinkSecurity(login=Mock(Login)))
+        secured = opened.with_token()
         assert secured.url.endswith(f"/?token={secured.token}")
         assert (secured.is_read_only, secured.is_for_other_machines) == (True, False)
     assert status(Access("made"), "token=made") is None
