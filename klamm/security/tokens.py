@@ -136,7 +136,8 @@ class TokenVerifier:
         raise _UnknownKeyError("Signature verification failed")
 
     def _possible_signers(self, header: dict[str, Any]) -> list[_Key]:
-        name, algorithm = header.get("kid"), header.get("alg")
+        name = header.get("kid")
+        algorithm = header.get("alg")
         if algorithm not in ALGORITHMS:
             raise TokenError(f"alg must be one of {', '.join(ALGORITHMS)}")
         keys = [
