@@ -258,7 +258,7 @@ LOADS = {
         "MB of old 16 KB batches", partial(_old_records, size=16_000, megabytes=400)
     ),
     "old-small": Load(
-        "MB of values in old 100-byte batches", partial(_old_records, size=30, megabytes=3)
+        "MB of values in old 100-byte batches", partial(_old_records, size=30, megabytes=1)
     ),
     "describe": Load(
         f"descriptions of {DESCRIBED_TOPICS * PARTITIONS_PER_TOPIC:,} partitions",

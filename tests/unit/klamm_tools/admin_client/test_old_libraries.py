@@ -13,7 +13,7 @@ from klamm.config.security import LinkSecurity
 from klamm.security import tls
 from klamm_tools.admin_client.librdkafka import security_settings
 from tests.deadline import wait_until
-from tests.unit.klamm.security.test_certificates import INTERMEDIATE, ROOT, issue, write
+from tests.unit.klamm.security.authorities import INTERMEDIATE, ROOT, issue, write
 
 
 def test_logins_that_an_old_librdkafka_cannot_make(
