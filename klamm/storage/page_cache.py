@@ -25,6 +25,10 @@ STEP_BYTES = 256 * 1024
 SAMPLE_BYTES = 128 * 1024
 """`check` tests one byte in this many. The kernel reads and evicts files in runs of pages."""
 
+KEPT_BUFFER_BYTES_MAX = 4 * 1024 * 1024
+"""The largest buffer that a thread keeps for its next read. With a new buffer for each read, malloc
+returns the memory to the system every time, and the page faults cost more than the read."""
+
 _NOWAIT: int | None = getattr(os, "RWF_NOWAIT", None)
 _UNSUPPORTED = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL})
 
@@ -40,6 +44,7 @@ class NotCachedError(Exception):
 
 class _Mode(threading.local):
     is_cached_only = False
+    buffer = bytearray()
 
 
 _mode = _Mode()
@@ -110,7 +115,7 @@ def _read_cached(file: OpenFile, position: int, size: int) -> bytes:
     system cannot tell, and also on Linux 5.9 and 5.10, which return nothing instead of EAGAIN."""
     if _NOWAIT is None:
         return b""
-    buffer = bytearray(size)
+    buffer = _buffer(size)
     try:
         count = os.preadv(file.number, [buffer], position, _NOWAIT)
     except BlockingIOError:
@@ -119,8 +124,15 @@ def _read_cached(file: OpenFile, position: int, size: int) -> bytes:
         if error.errno not in _UNSUPPORTED:
             raise
         return b""
-    del buffer[count:]
-    return bytes(buffer)
+    return bytes(buffer[:count])
+
+
+def _buffer(size: int) -> memoryview:
+    if size > KEPT_BUFFER_BYTES_MAX:
+        return memoryview(bytearray(size))
+    if size > len(_mode.buffer):
+        _mode.buffer = bytearray(size)
+    return memoryview(_mode.buffer)[:size]
 
 
 def _load(file: OpenFile, start: int, end: int) -> Iterator[None]:
