@@ -403,6 +403,26 @@ class DescribeClusterResponse(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class UnregisteredReplicaCountsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     HEADER_FIELD_NUMBER: _builtins.int
     CONTROLLERS_FIELD_NUMBER: _builtins.int
     BROKERS_FIELD_NUMBER: _builtins.int
@@ -417,6 +437,7 @@ class DescribeClusterResponse(_message.Message):
     IS_EXPIRY_PAUSED_FIELD_NUMBER: _builtins.int
     ACL_IGNORING_BROKER_IDS_FIELD_NUMBER: _builtins.int
     IS_PORT_OPEN_FIELD_NUMBER: _builtins.int
+    UNREGISTERED_REPLICA_COUNTS_FIELD_NUMBER: _builtins.int
     topic_count: _builtins.int
     """Number of topics."""
     partition_count: _builtins.int
@@ -463,6 +484,12 @@ class DescribeClusterResponse(_message.Message):
     def acl_ignoring_broker_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """If there are ACLs, the running brokers that have reported that they have no authorizer. Sorted."""
 
+    @_builtins.property
+    def unregistered_replica_counts(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """The number of replicas on each broker that has replicas but is not registered, keyed by its id.
+        These brokers are not in `brokers`.
+        """
+
     def __init__(
         self,
         *,
@@ -480,10 +507,11 @@ class DescribeClusterResponse(_message.Message):
         is_expiry_paused: _builtins.bool = ...,
         acl_ignoring_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
         is_port_open: _builtins.bool = ...,
+        unregistered_replica_counts: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_ignoring_broker_ids", b"acl_ignoring_broker_ids", "brokers", b"brokers", "controllers", b"controllers", "header", b"header", "is_expiry_paused", b"is_expiry_paused", "is_port_open", b"is_port_open", "missing_broker_ids", b"missing_broker_ids", "non_preferred_leader_count", b"non_preferred_leader_count", "offline_partition_count", b"offline_partition_count", "partition_count", b"partition_count", "topic_count", b"topic_count", "under_min_isr_partition_count", b"under_min_isr_partition_count", "under_replicated_partition_count", b"under_replicated_partition_count", "writable_partition_counts", b"writable_partition_counts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_ignoring_broker_ids", b"acl_ignoring_broker_ids", "brokers", b"brokers", "controllers", b"controllers", "header", b"header", "is_expiry_paused", b"is_expiry_paused", "is_port_open", b"is_port_open", "missing_broker_ids", b"missing_broker_ids", "non_preferred_leader_count", b"non_preferred_leader_count", "offline_partition_count", b"offline_partition_count", "partition_count", b"partition_count", "topic_count", b"topic_count", "under_min_isr_partition_count", b"under_min_isr_partition_count", "under_replicated_partition_count", b"under_replicated_partition_count", "unregistered_replica_counts", b"unregistered_replica_counts", "writable_partition_counts", b"writable_partition_counts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1639,11 +1667,14 @@ class WatchEvent(_message.Message):
     timestamp_ms: _builtins.int
     """When the leader appended the record, in ms since the Unix epoch."""
     principal: _builtins.str
-    """The principal that requested the change; only on the first record of a change."""
+    """The principal that requested the change. It is set only on the first event that the call sends
+    of each change, even if `kinds` or `from_offset` skips the change's first records. The following
+    events without a principal belong to the same change, except for control records, which have none.
+    """
     request: _builtins.str
-    """The name of the request; only on the first record of a change."""
+    """The name of the request; only on the events that have a principal."""
     request_id: _builtins.str
-    """The id that the caller chose for the request."""
+    """The id that the caller chose for the request, if any; only on the events that have a principal."""
     @_builtins.property
     def record(self) -> _records_pb2.MetadataRecord:
         """The record; absent for control records."""

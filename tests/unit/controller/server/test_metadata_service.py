@@ -4,6 +4,7 @@ events."""
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from uuid import UUID
 
 import grpc.aio
 import pytest
@@ -14,11 +15,12 @@ from controller.server import watch
 from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
 from klamm.common.errors import NoMetadataError, UnreachableError
-from klamm.common.ids import NodeId, Offset
+from klamm.common.ids import NodeId, Offset, TopicId
 from klamm.common.persistent_map import Map
 from klamm.config.topic import TopicConfig
 from klamm.config.topic_keys import TOPIC_KEYS
-from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.metadata.codec import encode
+from klamm.metadata.records import Cause, ConfigRecord, ResourceType, TopicRecord
 from klamm.quorum_status.survey import OwnView
 from klamm.rpc.status import BadRequestError, CompactedError, from_call
 from klamm.v1 import metadata_pb2 as pb
@@ -34,6 +36,7 @@ from tests.unit.controller.server.fakes import (
     FakeMetadata,
     a_batch,
     an_image,
+    batch_of,
     refused,
     serving,
 )
@@ -77,6 +80,15 @@ async def test_responses_have_the_offset_and_the_responding_controller(
     ]
     assert [broker.leader_count for broker in answer.brokers] == [2, 0, 0]
     assert [broker.replica_count for broker in answer.brokers] == [4, 4, 0]
+
+
+@pytest.mark.parametrize(("brokers", "unregistered"), [(1, {2: 4}), (3, {})])
+async def test_the_replicas_on_unregistered_brokers_are_counted(
+    world: ServedMetadata, brokers: int, unregistered: dict[int, int]
+) -> None:
+    world.data.set_image(an_image(17, topics=("a", "b"), brokers=brokers))
+    response = await world.stub.DescribeCluster(pb.DescribeClusterRequest(consistency=LOCAL))
+    assert dict(response.unregistered_replica_counts) == unregistered
 
 
 async def test_writable_partitions_are_counted_again_when_the_minimum_isr_changes(
@@ -333,6 +345,32 @@ async def test_a_watch_can_be_limited_to_kinds(
         await world.stub.Watch(pb.WatchRequest(kinds=["partitions"])).read()
 
 
+async def test_the_first_event_that_passes_the_filter_names_the_cause_of_its_change(
+    world: ServedMetadata,
+) -> None:
+    topic = TopicRecord(topic_id=TopicId(UUID(int=1)), name="a")
+    config = ConfigRecord(ResourceType.TOPIC, "a", "retention.ms", "1")
+    changes = {"ann": (topic, config, config), "bob": (topic,), "eve": (config, topic, config)}
+    decisions = [
+        encode(records, Cause(principal=name, request="CreateTopics", request_id=f"{name}-1"))
+        for name, records in changes.items()
+    ]
+    world.quorum.commit(batch_of(0, *decisions, decisions[1]))
+    world.quorum.commit(batch_of(8, decisions[0][1:2]))  # It must not inherit bob's cause.
+    world.quorum.index = Offset(0)
+    call = world.stub.Watch(pb.WatchRequest(kinds=["config"]))
+    response = await call.read()
+    call.cancel()
+    assert isinstance(response, pb.WatchResponse)
+    assert [(event.principal, event.request, event.request_id) for event in response.events] == [
+        ("ann", "CreateTopics", "ann-1"),
+        ("", "", ""),
+        ("eve", "CreateTopics", "eve-1"),
+        ("", "", ""),
+        ("", "", ""),
+    ]
+
+
 async def test_a_watch_sends_each_committed_record_once(world: ServedMetadata) -> None:
     world.quorum.commit(a_batch(0, control=True))
     world.quorum.commit(a_batch(2, "a", "b"))
@@ -362,6 +400,7 @@ async def test_a_watch_may_begin_inside_a_batch(world: ServedMetadata) -> None:
     first = await call.read()
     assert isinstance(first, pb.WatchResponse)
     assert [event.record.topic.name for event in first.events] == ["b", "c"]
+    assert [event.principal for event in first.events] == ["User:a", ""]
     call.cancel()
 
 
