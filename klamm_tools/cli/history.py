@@ -19,11 +19,12 @@ from klamm_tools.admin_client.history.entries import (
     is_internal,
 )
 from klamm_tools.admin_client.history.reader import Freshness, Reader
-from klamm_tools.admin_client.history.wording import Wording
+from klamm_tools.admin_client.history.wording import NOT_SET, Wording, is_cut
 from klamm_tools.cli import output, target
 from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.options import Output, OutputOption
 from klamm_tools.local_cluster.history import open_history
+from klamm_tools.terminal import printable
 
 DURATION = re.compile(r"([0-9]{1,5})([smhd])", re.ASCII)
 UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
@@ -54,6 +55,12 @@ def events(
     all_: Annotated[
         bool, typer.Option("--all", help="Include internal topics and producer id allocations.")
     ] = False,
+    full: Annotated[
+        bool,
+        typer.Option(
+            "--full", help="Cut no list of changes, and show each config change as its own event."
+        ),
+    ] = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Show what happened to the cluster: each change, its cause and its results.
@@ -61,8 +68,9 @@ def events(
     The second column is the time since the previous event. Quorum outages are shown with their
     durations. The command also works without a majority.
 
-    Config changes to one topic that are at most 10 s apart are shown as one event. With --follow,
-    the first change to each config is printed immediately, and the repeats when they end.
+    Config changes to one topic that are at most 10 s apart are shown as one event, which lists
+    every value. With --follow, the first change to each config is printed immediately, and the
+    repeats when they end.
 
     \b
     klamm events --since 10m
@@ -80,11 +88,21 @@ def events(
             controllers, connection.target.directory, connection.timeout_ms
         )
         previous = None
-        async for entry in reader.read_folded(is_wanted, follow=follow):
+        has_mentioned_full = False
+        entries = (
+            (entry async for entry in reader.read(follow=follow) if is_wanted(entry))
+            if full
+            else reader.read_folded(is_wanted, follow=follow)
+        )
+        async for entry in entries:
             if format_ is Output.JSON:
-                output.write_json_line(wording.entry_json(entry, internal=all_))
+                output.write_json_line(wording.entry_json(entry, internal=all_, full=full))
             else:
-                typer.echo(_entry_text(entry, previous, wording, internal=all_))
+                changes = wording.changes(entry, internal=all_, full=full)
+                typer.echo(_entry_text(entry, previous, wording, changes))
+            if not (full or has_mentioned_full) and is_cut(entry, internal=all_):
+                output.note("To list all changes of each event, add --full.")
+                has_mentioned_full = True
             # An entry that is printed late must not lengthen the gap before the next one.
             if previous is None or previous.at_ms <= entry.at_ms:
                 previous = entry
@@ -114,9 +132,10 @@ def why(
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Show when a topic got its current leaders, replicas and configs, and who or what caused each
-    change. If a partition has been without a leader, it also shows where its replicas' logs ended.
-    If it has no leader now, a note says what the election waits for. Without a topic, it shows the
-    same for the active controller and the voters.
+    change. A config that was changed or removed is shown with its previous value. If a partition
+    has been without a leader, it also shows where its replicas' logs ended. If it has no leader
+    now, a note says what the election waits for. Without a topic, it shows the same for the active
+    controller and the voters.
 
     \b
     klamm why
@@ -152,6 +171,8 @@ def why(
         output.write_json(wording.facts_json(facts))
         return
     columns = ["NAME", "FIELD", "VALUE", "SINCE", "AGO", "BECAUSE", "REQUEST", "AFTER"]
+    replaced = [] if topic is None else history.replaced_configs(topic)
+    facts = list(_with_previous_values(facts, replaced))
     output.write_table(columns, list(_fact_rows(facts, wording)))
     _note_log_start(reader)
 
@@ -174,7 +195,7 @@ def parse_since(since: str, now: datetime) -> datetime:
         raise typer.BadParameter(f"--since must be {allowed}, got {since!r}") from None
 
 
-def _entry_text(entry: Entry, previous: Entry | None, wording: Wording, *, internal: bool) -> str:
+def _entry_text(entry: Entry, previous: Entry | None, wording: Wording, changes: list[str]) -> str:
     """Format an entry as a line with its time and cause, followed by its indented changes."""
     elapsed = ""
     # With --follow, the start of an outage may only become known after later events were printed.
@@ -184,7 +205,17 @@ def _entry_text(entry: Entry, previous: Entry | None, wording: Wording, *, inter
     line = f"{timestamp}  {elapsed:>10}  {wording.sentence(entry).text}"
     if isinstance(entry, Decision) and entry.request:
         line += f" ({wording.request(entry)})"
-    return f"\n{INDENT}".join((line, *wording.changes(entry, internal=internal)))
+    return f"\n{INDENT}".join(map(printable, (line, *changes)))
+
+
+def _with_previous_values(facts: list[Fact], replaced: list[Fact]) -> Iterator[Fact]:
+    """Add each config's previous value to its text, and a fact for each config that was removed."""
+    previous = {fact.field: fact for fact in replaced}
+    for fact in facts:
+        old = previous.pop(fact.field, None)
+        yield fact if old is None else fact._replace(value=f"{fact.value} (was {old.value})")
+    for old in previous.values():
+        yield old._replace(value=f"{NOT_SET} (was {old.value})")
 
 
 def _fact_rows(facts: list[Fact], wording: Wording) -> Iterator[tuple[str | None, ...]]:
@@ -230,7 +261,9 @@ async def _note_offline_reasons(
     for described in (await controllers.describe_topics(request, timeout_ms)).topics:
         for partition in described.partitions:
             if Partition(topic, partition.partition) in offline and partition.offline_reason:
-                output.note(f"{topic}-{partition.partition}: {partition.offline_reason}.")
+                output.note(
+                    printable(f"{topic}-{partition.partition}: {partition.offline_reason}.")
+                )
 
 
 def _note_log_start(reader: Reader) -> None:

@@ -5,6 +5,7 @@ A *subject* has *fields*, and each field has a *value*. For example, the subject
 group of metadata records that the active controller wrote for one request.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
@@ -181,6 +182,11 @@ class Election(NamedTuple):
     granting_voters: tuple[Controller, ...]
 
 
+ValuesBetween = tuple[Value | range | None, ...]
+"""The values that a config had between its first and last change in a run, in order of appearance.
+A range stands for a series of numbers, and None means that the config was not set."""
+
+
 class Repeats(NamedTuple):
     """The extent of a run of config changes that `folding` has merged into one decision."""
 
@@ -188,6 +194,7 @@ class Repeats(NamedTuple):
     """The number of decisions in the run, including the first."""
     last_ms: int
     """When the last of them was appended, in ms since the Unix epoch."""
+    values_between: Mapping[Field, ValuesBetween]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

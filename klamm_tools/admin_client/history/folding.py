@@ -4,15 +4,37 @@ A program that changes a config every second would otherwise bury a failover und
 entries. A *run* is a series of config changes that one requester made to one topic, each within
 REPEAT_GAP_MS of the previous one. Other entries may come in between, unless they change that topic
 too. A run is shown as a single decision, at the time and offset of its first change.
+
+A value that was in force for a moment may have done harm, so a run keeps every value. It ends when
+it could not list another.
 """
 
+import re
 from collections import deque
 from dataclasses import dataclass, replace
+from itertools import pairwise
 
-from klamm_tools.admin_client.history.entries import Decision, Entry, Field, Repeats, Topic
+from klamm_tools.admin_client.history.entries import (
+    Decision,
+    Entry,
+    Field,
+    Repeats,
+    Topic,
+    Value,
+    ValuesBetween,
+)
 
 REPEAT_GAP_MS = 10_000
 """A longer pause between two config changes ends their run."""
+
+VALUES_BETWEEN_MAX = 8
+"""The most values that a run lists between a config's first and last. A series counts as one."""
+
+SERIES_LENGTH_MIN = 4
+"""This many evenly spaced numbers become a series, so that a counter does not end its run."""
+
+_NUMBER = re.compile(r"0|-?[1-9][0-9]{0,18}")
+"""A number that converts back to the same text."""
 
 
 def changed_topics(entry: Entry) -> frozenset[Topic]:
@@ -38,16 +60,48 @@ def continues(run: Decision, later: Decision) -> bool:
         configured_topic(run) == configured_topic(later)
         and (run.requester, run.request) == (later.requester, later.request)
         and later.at_ms - run.last_ms <= REPEAT_GAP_MS
+        and all(len(each) <= VALUES_BETWEEN_MAX for each in _values_between(run, later).values())
     )
 
 
 def merged(run: Decision, later: Decision) -> Decision:
-    """Add a config change to a run. Each config keeps its values from before and after the run."""
+    """Add a config change to a run. Each config keeps all the values that it has had."""
     changes = {change.field: change for change in run.changes}
     for change in later.changes:
         changes[change.field] = changes.get(change.field, change)._replace(after=change.after)
-    repeats = Repeats(times=run.times + 1, last_ms=later.at_ms)
+    repeats = Repeats(
+        times=run.times + 1, last_ms=later.at_ms, values_between=_values_between(run, later)
+    )
     return replace(run, changes=tuple(changes.values()), repeats=repeats)
+
+
+def _values_between(run: Decision, later: Decision) -> dict[Field, ValuesBetween]:
+    """Return the run's values in between, together with those that `later` replaces."""
+    between = {} if run.repeats is None else dict(run.repeats.values_between)
+    latest = {change.field: change.after for change in run.changes}
+    for _, field, _, after in later.changes:
+        if latest.get(field, after) != after:
+            between[field] = _with_value(between.get(field, ()), latest[field])
+    return between
+
+
+def _with_value(values: ValuesBetween, value: Value | None) -> ValuesBetween:
+    if value in values:
+        return values
+    series = values[-1] if values else None
+    if isinstance(series, range) and value == str(series.stop):
+        return *values[:-1], range(series.start, series.stop + series.step, series.step)
+    values = (*values, value)
+    numbers = [
+        int(each)
+        for each in values[-SERIES_LENGTH_MIN:]
+        if isinstance(each, str) and _NUMBER.fullmatch(each)
+    ]
+    if len(numbers) == SERIES_LENGTH_MIN:
+        step = numbers[1] - numbers[0]
+        if all(later - earlier == step for earlier, later in pairwise(numbers)):
+            return *values[:-SERIES_LENGTH_MIN], range(numbers[0], numbers[-1] + step, step)
+    return values
 
 
 @dataclass(slots=True, eq=False)
@@ -127,6 +181,12 @@ class Folder:
         for row in rows:
             row.is_emitted = True
         return [row.entry for row in rows]
+
+    def finish(self) -> list[Entry]:
+        """End all runs, because no more entries will be added, and return what is left."""
+        for topic in list(self._runs):
+            self._end_run(topic)
+        return self.take_all(now_ms=0)
 
     def _end_run(self, topic: Topic) -> None:
         deferred = self._runs.pop(topic).deferred

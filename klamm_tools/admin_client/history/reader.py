@@ -129,10 +129,10 @@ class Reader:
                     for entry in folder.take_all(now_ms) if is_live else folder.take_final():
                         yield entry
         except KlammError:
-            for entry in folder.take_all(_monotonic_ms()):
+            for entry in folder.finish():
                 yield entry
             raise
-        for entry in folder.take_all(_monotonic_ms()):
+        for entry in folder.finish():
             yield entry
 
     async def _batches(self, *, follow: bool) -> AsyncGenerator[_Batch, None]:

@@ -56,6 +56,7 @@ class History:
         self.log_start_offset = Offset(0)
         self._topics: dict[bytes, str] = {}
         self._facts: dict[Subject, dict[Field, Fact]] = {}
+        self._replaced_configs: dict[Subject, dict[Field, Fact]] = {}
         self._epoch: int | None = None
         self._requester: Requester | None = None
         self._request = ""
@@ -66,6 +67,7 @@ class History:
         self.outages.on_compaction()
         self._topics = {}
         self._facts = {}
+        self._replaced_configs = {}
         self._epoch = None
         for topic in topics:
             self._topics[topic.topic_id] = topic.name
@@ -93,6 +95,11 @@ class History:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{name} does not exist")
         subjects: list[Subject] = [*(Partition(topic, index) for index in indexes), Topic(topic)]
         return [fact for subject in subjects for fact in self._facts[subject].values()]
+
+    def replaced_configs(self, topic: str) -> list[Fact]:
+        """Return the previous value of each of a topic's configs that has been changed or removed,
+        with the decision that did so."""
+        return list(self._replaced_configs.get(Topic(topic), {}).values())
 
     def explain_quorum(self) -> list[Fact]:
         """Return the active controller and the voters, if the log still shows who they are."""
@@ -208,12 +215,16 @@ class History:
     def _store(self, update: changes.Update, decision: Decision | None) -> None:
         subject, field, value = update
         facts = self._facts.setdefault(subject, {})
+        old = facts.get(field)
+        if isinstance(subject, Topic) and isinstance(field, str) and old and old.value != value:
+            self._replaced_configs.setdefault(subject, {})[field] = old._replace(decision=decision)
         if value is not None:
             facts[field] = Fact(subject, field, value, decision)
         elif isinstance(subject, Topic) and field is Attribute.PARTITION_COUNT:
             for index in range(self.partition_count(subject.name)):
                 self._facts.pop(Partition(subject.name, index), None)
             del self._facts[subject]
+            self._replaced_configs.pop(subject, None)
         else:
             facts.pop(field, None)
         if field is Attribute.LEADER and value == NO_NODE:

@@ -32,6 +32,8 @@ NAMES_MAX = 3
 LINES_MAX = 20
 """The most changes listed for one decision. Fencing a broker can change thousands of partitions."""
 
+NOT_SET = "not set"
+
 FAILOVER = "docs/explanation/failover.md"
 OUTAGE = "docs/explanation/guarantees.md#without-a-majority"
 BROKER_DEATH_LINK = f"{FAILOVER}#a-broker-dies"
@@ -184,28 +186,26 @@ class Wording:
             return decision.request
         return f"{decision.request} by {self.requester(decision)}"
 
-    def changes(self, entry: Entry, *, internal: bool = False) -> list[str]:
+    def changes(self, entry: Entry, *, internal: bool = False, full: bool = False) -> list[str]:
         """List what an entry changed, with one line per subject. New partitions are only counted.
 
         Args:
             internal: Include internal topics and producer id allocations.
+            full: List every subject. Otherwise, a last line counts those beyond LINES_MAX.
         """
-        by_subject: dict[Subject, list[Change]] = {}
-        for change in entry.changes if isinstance(entry, Decision) else ():
-            is_initial = change.before is None and isinstance(change.field, Attribute)
-            is_new_partition = is_initial and isinstance(change.subject, Partition)
-            if not is_new_partition and (internal or not change.is_internal):
-                by_subject.setdefault(change.subject, []).append(change)
-        groups = list(by_subject.values())
+        if not isinstance(entry, Decision):
+            return []
+        groups = _changes_by_subject(entry, internal=internal)
         if len(groups) > LINES_MAX:  # Leader changes matter most, so omit other lines first.
             groups.sort(key=lambda group: not group[0].is_partition_leader_change)
         groups.sort(key=lambda group: isinstance(group[0].subject, Partition))
         lines = [
-            f"{self.subject(group[0].subject)}: {', '.join(map(self._change, group))}"
-            for group in groups[:LINES_MAX]
+            f"{self.subject(group[0].subject)}: "
+            + ", ".join(self._change(each) + _values_between(entry, each.field) for each in group)
+            for group in (groups if full else groups[:LINES_MAX])
         ]
-        if len(groups) > LINES_MAX:
-            lines.append(f"… and {len(groups) - LINES_MAX} more")
+        if len(groups) > len(lines):
+            lines.append(f"… and {len(groups) - len(lines)} more")
         return lines
 
     def subject(self, subject: Subject) -> str:
@@ -257,11 +257,14 @@ class Wording:
             case True:
                 return "set"
             case float():
-                return f"{value:g}"
+                return f"{value:.15g}"
         return "none" if field is Attribute.LEADER and value == NO_NODE else str(value)
 
-    def entry_json(self, entry: Entry, *, internal: bool = False) -> dict[str, Any]:
-        """Convert an entry to the JSON of `klamm events -o json` and `GET /api/events`."""
+    def entry_json(
+        self, entry: Entry, *, internal: bool = False, full: bool = False
+    ) -> dict[str, Any]:
+        """Convert an entry to the JSON of `klamm events -o json` and `GET /api/events`. The options
+        are those of `changes`."""
         sentence = self.sentence(entry)
         decision = entry if isinstance(entry, Decision) else None
         after = decision.after if decision else None
@@ -270,7 +273,7 @@ class Wording:
             "offset": decision.offset if decision else None,
             "at_ms": entry.at_ms,
             "what": sentence.text,
-            "changes": self.changes(entry, internal=internal),
+            "changes": self.changes(entry, internal=internal, full=full),
             "times": decision.times if decision else 1,
             "who": self.requester(decision) if decision else "",
             "request": decision.request if decision else "",
@@ -329,6 +332,13 @@ class Wording:
         return join_names(names, at_most=NAMES_MAX) or "nothing"
 
 
+def is_cut(entry: Entry, *, internal: bool = False) -> bool:
+    """Return whether `Wording.changes` omits some of an entry's changes unless `full` is set."""
+    if not isinstance(entry, Decision):
+        return False
+    return len(_changes_by_subject(entry, internal=internal)) > LINES_MAX
+
+
 def interval_text(ms: int) -> str:
     """Format the time between two steps of a failover, for example "650 ms" or "12.7 s"."""
     return f"{ms} ms" if ms < 10_000 else _seconds(ms)
@@ -352,6 +362,27 @@ def outage_title(notice: Notice) -> str:
     if notice.duration is None:
         return "quorum outage"
     return f"quorum outage: {duration_text(notice.duration)}"
+
+
+def _changes_by_subject(decision: Decision, *, internal: bool) -> list[list[Change]]:
+    by_subject: dict[Subject, list[Change]] = {}
+    for change in decision.changes:
+        is_initial = change.before is None and isinstance(change.field, Attribute)
+        is_new_partition = is_initial and isinstance(change.subject, Partition)
+        if not is_new_partition and (internal or not change.is_internal):
+            by_subject.setdefault(change.subject, []).append(change)
+    return list(by_subject.values())
+
+
+def _values_between(decision: Decision, field: entries.Field) -> str:
+    values = () if decision.repeats is None else decision.repeats.values_between.get(field, ())
+    return f" (in between: {', '.join(map(_value_between, values))})" if values else ""
+
+
+def _value_between(value: entries.Value | range | None) -> str:
+    if isinstance(value, range):
+        return f"{value[0]} to {value[-1]} in steps of {abs(value.step)}"
+    return NOT_SET if value is None else str(value)
 
 
 def _template(reason: entries.Reason, request: str) -> Sentence:

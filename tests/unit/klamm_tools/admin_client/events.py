@@ -64,7 +64,7 @@ def told(history: History, *decisions: tuple[str, str, list[records.MetadataReco
 
 def configured(topic: str, key: str, value: object) -> records.MetadataRecord:
     resource = {"resource_type": records.CONFIG_RESOURCE_TYPE_TOPIC, "resource_name": topic}
-    return record(config=resource | {"key": key, "value": str(value)})
+    return record(config=resource | {"key": key, "value": None if value is None else str(value)})
 
 
 def altered(

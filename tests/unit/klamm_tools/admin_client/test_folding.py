@@ -1,5 +1,6 @@
 """Which config changes are folded into one entry, and when a live listing gets to show them."""
 
+import random
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -7,7 +8,7 @@ import pytest
 
 from klamm.v1.records_pb2 import MetadataRecord
 from klamm_tools.admin_client.history.entries import Decision, Entry
-from klamm_tools.admin_client.history.folding import REPEAT_GAP_MS, Folder
+from klamm_tools.admin_client.history.folding import REPEAT_GAP_MS, VALUES_BETWEEN_MAX, Folder
 from klamm_tools.admin_client.history.state import History
 from klamm_tools.admin_client.history.wording import Wording
 from tests.unit.klamm_tools.admin_client.events import ID, altered, broker, configured, created, log
@@ -26,7 +27,7 @@ def folded(entries: Iterable[Entry]) -> list[Entry]:
     for entry in entries:
         folder.add(entry, now_ms=0)
         taken += folder.take_final()
-    return taken + folder.take_all(now_ms=0)
+    return taken + folder.finish()
 
 
 def sentences(entries: Iterable[Entry]) -> list[str]:
@@ -43,10 +44,52 @@ def test_interleaved_runs_take_one_entry_each_around_a_failover() -> None:
     ]
 
 
-def test_a_run_lists_each_value_from_before_and_after_it() -> None:
+def test_a_run_lists_the_values_of_each_config() -> None:
     _, _, *changes = decisions_of(*(altered("a", number) for number in range(7)))
     (run,) = folded(changes)
-    assert Wording().changes(run) == ["a: retention.ms 0 -> 6, segment.ms 1 -> 5"]
+    assert Wording().changes(run) == [
+        "a: retention.ms 0 -> 6 (in between: 2, 4), segment.ms 1 -> 5 (in between: 3)"
+    ]
+
+
+def retention_changes(values: Iterable[object]) -> list[Decision]:
+    """The decisions that set `retention.ms` to each value. None removes the config."""
+    records = (configured("a", "retention.ms", value) for value in values)
+    return decisions_of(*(("User:alice", "IncrementalAlterConfigs", [each]) for each in records))
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ([7, 1000, 7], "7 (in between: 1000)"),
+        ([None, 1000, None], "is no longer set (in between: 1000)"),
+        ([7, 8, None, 9], "7 -> 9 (in between: 8, not set)"),
+        ([7, 8, 8, 8], "7 -> 8"),
+        ([7, *[1000, 7] * 500], "7 (in between: 1000, 7)"),
+        (range(0, 1_000, 2), "0 -> 998 (in between: 2 to 996 in steps of 2)"),
+        ([9, 8, 7, 6, 5, 4, 1000, 3], "9 -> 3 (in between: 8 to 4 in steps of 1, 1000)"),
+        ([0, 1, 2, "03", 4, 5], "0 -> 5 (in between: 1, 2, 03, 4)"),
+    ],
+)
+def test_a_run_names_every_value_that_was_in_force(values: list[object], expected: str) -> None:
+    _, *changes = retention_changes(values)
+    (run,) = folded(changes)
+    assert Wording().changes(run) == [f"a: retention.ms {expected}"]
+
+
+@pytest.mark.parametrize("is_live", [False, True])
+def test_a_run_ends_rather_than_omit_a_value(is_live: bool) -> None:
+    values = random.Random(0).sample(range(10**8, 10**9), 10 * VALUES_BETWEEN_MAX)
+    folder = Folder()
+    entries = []
+    for change in retention_changes(values):
+        folder.add(change, now_ms=0)
+        entries += folder.take_all(now_ms=0) if is_live else folder.take_final()
+    entries += folder.finish()
+    lines = [line for entry in entries for line in Wording().changes(entry)]
+    assert all(str(value) in " ".join(lines) for value in values)
+    assert max(line.count(", ") + 1 for line in lines) <= VALUES_BETWEEN_MAX
+    assert len(lines) <= 20
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """`klamm events` and `klamm why`."""
 
 import json
+import re
 from datetime import datetime, timedelta
 
 import pytest
@@ -11,10 +12,11 @@ from klamm.common.ids import Offset
 from klamm.quorum_status.survey import Survey
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
+from klamm_tools.admin_client.history.wording import LINES_MAX
 from klamm_tools.cli.app import run
 from klamm_tools.cli.history import parse_since
 from tests.unit.klamm.quorum_status.views import leaderless
-from tests.unit.klamm_tools.admin_client.events import altered, broker, log
+from tests.unit.klamm_tools.admin_client.events import altered, broker, configured, created, log
 from tests.unit.klamm_tools.cli.fake_controllers import HEADER, FakeControllers
 
 ID = bytes(range(16))
@@ -130,6 +132,56 @@ def test_repeated_config_changes_are_one_event(
         ("IncrementalAlterConfigs", first_times),
         ("FenceBroker", 1),
     ]
+
+
+def history_of(*settings: tuple[str, object], user: str = "ann") -> FakeControllers:
+    """Controllers whose log creates `orders`, and then sets each config. None removes one."""
+    changes = [
+        (f"User:{user}", "IncrementalAlterConfigs", [configured("orders", key, value)])
+        for key, value in settings
+    ]
+    creation = "User:bob", "CreateTopics", created("orders", ID, 1)
+    return FakeControllers(events=list(log(creation, *changes, begin=HEADER.offset)))
+
+
+def test_a_value_that_was_quickly_reverted_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
+    retention = [("retention.ms", value) for value in (7, 1000, 7, 7)]
+    network = history_of(*retention, ("flush.ms", 5), ("flush.ms", None)).network()
+    assert run(["events", "--controller", "c:1"], network) == 0
+    assert "retention.ms 7 (in between: 7, 1000)" in capsys.readouterr().out
+    assert run(["why", "orders", "--controller", "c:1"], network) == 0
+    table = capsys.readouterr().out
+    assert re.search(r"retention.ms +7 \(was 1000\) .*ann altered", table)
+    assert re.search(r"flush.ms +not set \(was 5\) .*ann altered", table)
+    assert run(["events", "--full", "--controller", "c:1"], network) == 0
+    assert capsys.readouterr().out.count("ann altered the configs of orders (") == 6
+
+
+@pytest.mark.parametrize("format_", ["table", "json"])
+def test_a_list_that_is_cut_can_be_shown_in_full(
+    format_: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fencings = [broker(number, fenced=True) for number in range(LINES_MAX + 5)]
+    events = log(("Controller:1", "FenceSilentBroker", fencings), begin=HEADER.offset)
+    network = FakeControllers(events=list(events)).network()
+    words = ["events", "-o", format_, "--controller", "c:1"]
+    assert run(words, network) == 0
+    out, notes = capsys.readouterr()
+    assert "… and 5 more" in out
+    assert "--full" in notes
+    assert run([*words, "--full"], network) == 0
+    out, notes = capsys.readouterr()
+    assert out.count("state fenced") == LINES_MAX + 5
+    assert not notes
+
+
+@pytest.mark.parametrize("command", ["events", "why orders"])
+def test_names_and_values_stay_text(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+    network = history_of(("flush.ms", "1\nforged\x1b[2J"), user="eve\rforged").network()
+    assert run([*command.split(), "--controller", "c:1"], network) == 0
+    out = capsys.readouterr().out
+    assert r"1\nforged\x1b[2J" in out
+    assert r"eve\rforged" in out
 
 
 def test_why_has_the_decision_behind_each_value(
