@@ -5,6 +5,7 @@ failures can the cluster survive? The answers come from the controllers' descrip
 is written to find out. `health_wording` turns them into sentences.
 """
 
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -103,13 +104,23 @@ class Tolerance:
     brokers: int | None = None
     """None if unknown."""
     bring_back: tuple[str, ...] = ()
-    """The names of the missing nodes that the other two answers do not mention."""
+    """The names of the missing nodes that the other two answers do not mention. A broker counts
+    only if it has replicas, or if there are no partitions yet."""
+    unregistered_brokers: tuple[int, ...] = ()
+    """The ids of the brokers that have replicas, but are not registered."""
+    unneeded_brokers: tuple[int, ...] = ()
+    """The ids of the inactive brokers without replicas, whose return would help no partition."""
+    disconnected_voters: tuple[str, ...] = ()
+    """The names of the voters that respond, but do not fetch from the active controller. They are
+    running, so they are not in `bring_back`."""
     displaced_voters: tuple[int, ...] = ()
     """The ids of the missing voters at whose addresses other controllers respond. They should be
     removed, so they are not in `bring_back`."""
     fragile_topics: tuple[str, ...] = ()
     """The names of the topics that cannot spare a replica even when all are in sync. Listed only
     while no replica is out of sync, and only among the topics that were assessed."""
+    unlisted_fragile_partitions: int = 0
+    """The number of such partitions in the topics that were not assessed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,10 +250,20 @@ def _assess_tolerance(
         for voter in quorum.voters
         if voter.is_absent or voter.state is ControllerState.LEADERLESS
     ]
-    absent += _broker_names({broker.broker_id for broker in cluster.brokers} - active)
+    disconnected = [voter.name for voter in quorum.voters if voter.name in absent and voter.view]
+    inactive = {broker.broker_id for broker in cluster.brokers} - active
+    unneeded = inactive & _brokers_without_replicas(cluster) if cluster.partition_count else set()
+    absent += _broker_names((inactive - unneeded).union(cluster.unregistered_replica_counts))
     displaced = _displaced_voters(quorum)
-    mentioned = {*writes.bring_back, *(voter.name for voter in displaced)}
-    if absent or 0 in (quorum.can_lose, brokers) or cluster.under_replicated_partition_count:
+    mentioned = {*writes.bring_back, *disconnected, *(voter.name for voter in displaced)}
+    fragile: dict[str, int] = {}
+    unlisted_count = 0
+    if has_fragile_topics(cluster):
+        fragile = _fragile_partition_counts(topics)
+        # The topics may have been described later than the cluster.
+        unlisted_count = max(0, cluster.writable_partition_counts[0] - sum(fragile.values()))
+    is_incomplete = absent or inactive or cluster.under_replicated_partition_count
+    if is_incomplete or 0 in (quorum.can_lose, brokers):
         severity = Severity.WARNING
     elif quorum.can_lose is None:
         severity = Severity.UNKNOWN
@@ -253,8 +274,12 @@ def _assess_tolerance(
         controllers=quorum.can_lose,
         brokers=brokers,
         bring_back=tuple(name for name in absent if name not in mentioned),
+        unregistered_brokers=tuple(sorted(cluster.unregistered_replica_counts)),
+        unneeded_brokers=tuple(sorted(unneeded)),
+        disconnected_voters=tuple(disconnected),
         displaced_voters=tuple(voter.id for voter in displaced),
-        fragile_topics=_fragile_topics(topics) if has_fragile_topics(cluster) else (),
+        fragile_topics=tuple(fragile),
+        unlisted_fragile_partitions=unlisted_count,
     )
 
 
@@ -265,15 +290,17 @@ def _displaced_voters(quorum: QuorumStatus) -> list[ControllerStatus]:
     return [voter for voter in quorum.voters if voter.view is None and voter.address in taken]
 
 
-def _fragile_topics(topics: "Iterable[Topic]") -> tuple[str, ...]:
-    return tuple(
+def _fragile_partition_counts(topics: "Iterable[Topic]") -> Counter[str]:
+    return Counter(
         topic.name
         for topic in topics
-        if any(
-            len(partition.replicas) <= min_insync(topic, partition)
-            for partition in topic.partitions
-        )
+        for partition in topic.partitions
+        if len(partition.replicas) <= min_insync(topic, partition)
     )
+
+
+def _brokers_without_replicas(cluster: "DescribeClusterResponse") -> set[int]:
+    return {broker.broker_id for broker in cluster.brokers if not broker.replica_count}
 
 
 def _active_brokers(cluster: "DescribeClusterResponse") -> set[int]:

@@ -6,11 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 from klamm.common.formatting import format_count, join_names
 from klamm.config.restore_keys import PAUSE_NOTE
+from klamm.quorum_status import wording
 from klamm.quorum_status.periodic_task import REPAIR_GUIDE
+from klamm.quorum_status.reasons import NoLeaderReason
 from klamm.quorum_status.status import QuorumState, QuorumStatus
 from klamm.security.wording import OPEN_PORT_NOTE, ignored_acls_note
 from klamm_tools.admin_client.controllers import are_secured
-from klamm_tools.admin_client.health import Answer, Health, Metadata, Writes
+from klamm_tools.admin_client.health import Answer, Health, Metadata, Tolerance, Writes
 
 if TYPE_CHECKING:
     from klamm.v1.metadata_pb2 import DescribeClusterResponse
@@ -47,6 +49,20 @@ def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
     }
 
 
+def controller_notes(quorum: QuorumStatus) -> list[str]:
+    """Return sentences on why controllers have no vote or no leader, without repetitions."""
+    explainer = quorum.explainer
+    # Every voter reports a claim that blocks the election, each under its own name.
+    repeating = [
+        view.id
+        for view in quorum.survey.views
+        if view.no_leader is not None
+        and view.no_leader.reason is NoLeaderReason.BEHIND_BROKER
+        and view is not explainer
+    ]
+    return list(dict.fromkeys(map(wording.sentence, wording.notes(quorum, explained=repeating))))
+
+
 def cluster_notes(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[str]:
     """Return the notes that follow the three answers."""
     notes = [
@@ -62,10 +78,9 @@ def imbalance(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[
     if cluster.under_replicated_partition_count or not cluster.non_preferred_leader_count:
         return []
     if quorum.resigned_brokers:
-        names = [f"broker-{broker_id}" for broker_id in quorum.resigned_brokers]
         outlook = (
-            f"Automatic rebalancing skips {join_names(names, at_most=NAMES_MAX)}, which resigned "
-            "after being cut off from other brokers. Once the network is repaired"
+            f"Automatic rebalancing skips {_join_brokers(quorum.resigned_brokers)}, which "
+            "resigned after being cut off from other brokers. Once the network is repaired"
         )
     else:
         outlook = "By default, leadership is rebalanced every 5 minutes. To do that sooner"
@@ -175,6 +190,8 @@ def _tolerance_headline(health: Health) -> str:
     spare = " and ".join(format_count(count, kind) for kind, count in counts.items() if count)
     if not spare:
         return "Unknown" if tolerance.controllers is None else "No"
+    if tolerance.controllers is None:
+        return f"It can lose {spare}"
     return f"Yes: {spare}" if all(counts.values()) else f"It can lose only {spare}"
 
 
@@ -194,12 +211,47 @@ def _tolerance_sentences(health: Health) -> Iterator[str]:
         yield f"{_partitions_have(partitions.under_replicated)} replicas that are out of sync."
     if partitions.total and not partitions.under_replicated and not partitions.rejecting:
         yield "All replicas are in sync."
-    if fragile := health.tolerance.fragile_topics:
+    yield from _fragile_topic_sentences(health.tolerance)
+    yield from _bring_back_sentences(health.tolerance.bring_back)
+    yield from _missing_broker_sentences(health.tolerance)
+    yield from _missing_voter_sentences(health.tolerance)
+
+
+def _fragile_topic_sentences(tolerance: Tolerance) -> Iterator[str]:
+    command = "`klamm topics describe --at-min-isr-partitions`"
+    unlisted_count = tolerance.unlisted_fragile_partitions
+    if fragile := tolerance.fragile_topics:
         names = join_names(fragile, at_most=TOPIC_NAMES_MAX)
         verb = "has" if len(fragile) == 1 else "have"
         yield f"But {names} {verb} no more replicas than min.insync.replicas."
-    yield from _bring_back_sentences(health.tolerance.bring_back)
-    for voter_id in health.tolerance.displaced_voters:
+        if unlisted_count:
+            more = format_count(unlisted_count, "more such partition")
+            yield f"Other topics have {more}; see {command}."
+    elif unlisted_count:
+        yield f"To list those partitions, run {command}."
+
+
+def _missing_broker_sentences(tolerance: Tolerance) -> Iterator[str]:
+    if ids := tolerance.unregistered_brokers:
+        command = f"`klamm reassign --away-from {','.join(map(str, ids))}`"
+        if len(ids) == 1:
+            problem = "has replicas, but is not registered: restart it"
+        else:
+            problem = "have replicas, but are not registered: restart them"
+        yield f"{_join_brokers(ids)} {problem}, or run {command}."
+    if ids := tolerance.unneeded_brokers:
+        verb, pronoun = ("is", "it") if len(ids) == 1 else ("are", "them")
+        yield f"{_join_brokers(ids)} {verb} not active, but no partition needs {pronoun}."
+        yield "If a broker is gone for good, see `kafka-cluster unregister --help`."
+
+
+def _missing_voter_sentences(tolerance: Tolerance) -> Iterator[str]:
+    if voters := tolerance.disconnected_voters:
+        names = join_names(voters, at_most=NAMES_MAX)
+        verb = "is" if len(voters) == 1 else "are"
+        yield f"{names} {verb} running, but {verb} not in contact with the active controller."
+        yield "That is normal just after an election; if it lasts, check the network."
+    for voter_id in tolerance.displaced_voters:
         yield f"Another controller has taken over the address of voter {voter_id}."
         yield f"Unless that voter has moved, run `klamm quorum remove --id {voter_id}`."
 
@@ -207,6 +259,10 @@ def _tolerance_sentences(health: Health) -> Iterator[str]:
 def _bring_back_sentences(names: Sequence[str]) -> Iterator[str]:
     if names:
         yield f"Bring back {join_names(names, at_most=NAMES_MAX)}."
+
+
+def _join_brokers(ids: Sequence[int]) -> str:
+    return join_names([f"broker-{broker_id}" for broker_id in ids], at_most=NAMES_MAX)
 
 
 def _partitions_have(partition_count: int) -> str:

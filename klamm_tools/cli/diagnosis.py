@@ -1,5 +1,6 @@
 """Determines the quorum's state for a command, and gives advice if there is no leader."""
 
+import shlex
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -128,11 +129,11 @@ def _local_advice(status: QuorumStatus, directory: Path) -> str:
 
     def command(verb: str, state: ControllerState) -> str:
         names = [voter.name for voter in status.voters if voter.state is state]
-        return f"`klamm {verb} {' '.join(names)} --dir {directory}`" if names else ""
+        return _local_command(directory, verb, *names) if names else ""
 
     advice = []
     if status.local is not None and status.local.cuts:
-        advice.append(f"To heal the network, run `klamm cut --heal --dir {directory}`.")
+        advice.append(f"To heal the network, run {_local_command(directory, 'cut', '--heal')}.")
     if resume := command("resume", ControllerState.PAUSED):
         advice.append(f"To resume the paused nodes, run {resume}.")
     if start := command("start", ControllerState.DOWN):
@@ -183,7 +184,7 @@ def check_brokers_not_down(directory: Path) -> None:
         return
     if _is_all_down(directory):
         raise _cluster_down(directory)
-    start = f"`klamm start {brokers[0].name} --dir {directory}`"
+    start = _local_command(directory, "start", brokers[0].name)
     raise UnreachableError(f"All brokers are down. To start one, run {start}.")
 
 
@@ -211,5 +212,9 @@ def _is_all_down(directory: Path) -> bool:
 
 def _cluster_down(directory: Path) -> UnreachableError:
     return UnreachableError(
-        f"The cluster in {directory} is down. Start it with `klamm up --dir {directory}`."
+        f"The cluster in {directory} is down. Start it with {_local_command(directory, 'up')}."
     )
+
+
+def _local_command(directory: Path, *words: str) -> str:
+    return f"`{shlex.join(['klamm', *words, '--dir', str(directory)])}`"

@@ -35,6 +35,7 @@ from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.options import Output, OutputOption
 from klamm_tools.cli.target import FOREVER_S
 from klamm_tools.local_cluster.processes import cluster_file, state
+from klamm_tools.terminal import printable
 
 if TYPE_CHECKING:
     from klamm.v1.quorum_pb2 import ReplicaState
@@ -99,7 +100,11 @@ def status(
         brokers = connection.call_controllers(
             _last_known_brokers, at_most_s=FOREVER_S, needs_majority=False
         )
-    _write(_without_description(quorum, brokers, directory), directory, format_)
+    cluster = _without_description(quorum, brokers, directory)
+    if format_ is not Output.JSON:  # The error that follows the table says the same.
+        problem = wording.sentence(wording.problem(quorum, quorum.name))
+        cluster["notes"] = [note for note in cluster["notes"] if note != problem]
+    _write(cluster, directory, format_)
     raise diagnosis.error_of(quorum, directory)
 
 
@@ -116,11 +121,12 @@ def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> 
     if cluster["offset"] is not None:
         default_directories = {state.default_directory(secure=secure) for secure in (False, True)}
         where = "" if directory is None or directory in default_directories else f" in {directory}"
-        typer.echo(
+        summary = (
             f"Cluster {cluster['cluster_id']}{where} has "
             f"{format_count(cluster['topics'], 'topic')}, "
             f"as of metadata offset {cluster['offset']}."
         )
+        typer.echo(printable(summary))
 
 
 async def _describe_cluster(
@@ -140,6 +146,7 @@ async def _describe_cluster(
     behind = {row.node_id: row.records_behind for row in _replicas(quorum) if row.is_reader}
     unresponsive = unresponsive_brokers(quorum, cluster)
     stuck = stuck_brokers(quorum, cluster)
+    is_reported = quorum.leader_description is not None
     return {
         "verdict": health_wording.to_json(assess(quorum, cluster, topics), quorum),
         "cluster_id": cluster.header.cluster_id,
@@ -151,10 +158,14 @@ async def _describe_cluster(
             {
                 **broker_json(broker),
                 "records_behind": behind.get(broker.broker_id),
-                "unresponsive": broker.broker_id in unresponsive,
-                "stuck": broker.broker_id in stuck,
+                "unresponsive": broker.broker_id in unresponsive if is_reported else None,
+                "stuck": broker.broker_id in stuck if is_reported else None,
             }
             for broker in cluster.brokers
+        ],
+        "unregistered_brokers": [
+            {"id": broker_id, "replicas": replica_count}
+            for broker_id, replica_count in sorted(cluster.unregistered_replica_counts.items())
         ],
         "expiry_paused": cluster.is_expiry_paused,
         "topics": cluster.topic_count,
@@ -196,6 +207,7 @@ def _without_description(
         or None,
         **dict.fromkeys(
             (
+                "unregistered_brokers",
                 "expiry_paused",
                 "topics",
                 "partitions",
@@ -241,7 +253,7 @@ def _quorum_json(quorum: QuorumStatus, other_notes: list[str]) -> dict[str, Any]
         "controllers": controllers or None,
         "can_lose": quorum.can_lose,
         "notes": [
-            *map(wording.sentence, wording.notes(quorum)),
+            *health_wording.controller_notes(quorum),
             *clock_notes(quorum),
             *other_notes,
         ],
@@ -254,13 +266,17 @@ def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
     The pid is null if the node is down. Nodes on other machines are left unchanged.
     """
     nodes = cluster_file.read(directory)
-    for kind, processes in (("controllers", nodes.controllers), ("brokers", nodes.brokers)):
+    for kind, processes in (
+        ("controllers", nodes.controllers),
+        ("brokers", nodes.brokers),
+        ("unregistered_brokers", nodes.brokers),
+    ):
         known = {process.node_id: process for process in processes}
         for node in cluster[kind] or ():
             if node["id"] in known:
                 process = known[node["id"]]
                 node |= {"name": process.name, "pid": process.pid, "process": process.state}
-                if kind == "brokers":
+                if kind != "controllers":
                     node["address"] = process.address
     return {
         **cluster,
@@ -273,7 +289,7 @@ def _write_verdict(verdict: dict[str, dict[str, Any]]) -> None:
     width = max(len(row["question"]) for row in verdict.values())
     for row in verdict.values():
         headline = typer.style(f"{row['headline']}.", COLOURS[row["severity"]], bold=True)
-        typer.echo(f"{row['question']:{width}}  {headline} {row['detail']}".rstrip())
+        typer.echo(f"{row['question']:{width}}  {headline} {printable(row['detail'])}".rstrip())
 
 
 def _write_nodes(cluster: dict[str, Any]) -> None:
@@ -288,10 +304,14 @@ def _write_nodes(cluster: dict[str, Any]) -> None:
         is_known = broker["leaders"] is not None
         leads = f"{broker['leaders']} of {broker['replicas']}" if is_known else None
         rows.append(_status_row(broker, "broker", address, leads, is_local))
+    for broker in cluster["unregistered_brokers"] or ():
+        node = {**broker, "state": "unregistered", "records_behind": None}
+        leads = f"0 of {broker['replicas']}"
+        rows.append(_status_row(node, "broker", broker.get("address"), leads, is_local))
     columns = ["NODE", "STATE", "ADDRESS", "LEADS"]
     output.write_table(["NODE", "ID", *columns[1:], "PID"] if is_local else columns, rows)
     for note in cluster["notes"]:
-        typer.echo(note)
+        typer.echo(printable(note))
     if any(map(_is_behind, (*cluster["controllers"], *brokers))):
         typer.echo("If a node's metadata stays behind, see its /readyz and its log for the reason.")
 

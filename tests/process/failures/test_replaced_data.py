@@ -182,8 +182,8 @@ def test_an_older_copy_elects_no_leader_that_lacks_what_a_broker_has_applied(
             cluster.do(cluster.cluster.node(name).start())
 
         def names_the_claim() -> bool:
-            _, output, _ = klamm("status", "--dir", str(cluster.directory))
-            return "broker 1 has applied the metadata log" in " ".join(output.lower().split())
+            _, _, error = klamm("status", "--dir", str(cluster.directory))
+            return "broker 1 has applied the metadata log" in " ".join(error.lower().split())
 
         until(names_the_claim, "the reason why there is no leader")
         cluster.start_node(leader)

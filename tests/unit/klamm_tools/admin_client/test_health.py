@@ -18,7 +18,7 @@ def cluster(*fenced: int, partition_count: int = 6, **counts: Any) -> pb.Describ
     response = pb.DescribeClusterResponse(partition_count=partition_count, **counts)
     for broker_id in (4, 5, 6):
         state = pb.BROKER_STATE_FENCED if broker_id in fenced else pb.BROKER_STATE_ACTIVE
-        response.brokers.add(broker_id=broker_id, state=state)
+        response.brokers.add(broker_id=broker_id, state=state, replica_count=partition_count)
     return response
 
 
@@ -177,6 +177,38 @@ def test_a_failed_standby_is_a_warning() -> None:
     assert tolerance.endswith("Bring back controller-3.")
 
 
+@pytest.mark.parametrize(
+    "view", [leaderless(3), follower(3, 2, is_confirmed=False), follower(3, 1)]
+)
+def test_a_running_voter_is_not_to_be_brought_back(view: OwnView) -> None:
+    """After an election, it takes a moment to find the new leader and to fetch from it."""
+    *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)), view)
+    assert tolerance.startswith("warning")
+    assert "controller-3 is running, but is not in contact" in tolerance
+    assert "Bring back" not in tolerance
+
+
+def test_the_broker_to_bring_back_is_the_one_that_the_partitions_lack() -> None:
+    description = cluster(
+        4,
+        writable_partition_counts={0: 1, 1: 5},
+        under_replicated_partition_count=1,
+        unregistered_replica_counts={3: 1},
+    )
+    description.brokers[0].replica_count = 0
+    assert answers(description, leader(1))[2] == (
+        "warning: It can lose only 1 controller. 1 partition has no in-sync replica to spare. "
+        "Bring back broker-3. broker-3 has replicas, but is not registered: restart it, or run "
+        "`klamm reassign --away-from 3`. broker-4 is not active, but no partition needs it. If a "
+        "broker is gone for good, see `kafka-cluster unregister --help`."
+    )
+
+
+def test_an_unknown_number_of_spare_controllers_is_not_zero() -> None:
+    *_, tolerance = answers(HEALTHY, follower(2, 1), follower(3, 1))
+    assert tolerance.startswith("unknown: It can lose 1 broker. How many controllers may fail is")
+
+
 def test_a_voter_whose_address_is_reused_should_be_removed() -> None:
     successor = replace(follower(4, leader_id=1), address=VOTERS[3])
     *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)), successor)
@@ -250,3 +282,20 @@ def test_a_topic_with_too_few_replicas_is_named(out_of_sync_count: int, ending: 
     quorum = combine(Survey((leader(1),)))
     verdict = health_wording.to_json(assess(quorum, description, topics), quorum)
     assert verdict["tolerance"]["detail"].endswith(ending)
+
+
+@pytest.mark.parametrize(
+    ("examined_count", "ending"),
+    [
+        (0, "All replicas are in sync. To list those partitions, run {}."),
+        (1, "min.insync.replicas. Other topics have 4 more such partitions; see {}."),
+    ],
+)
+def test_a_partial_list_of_fragile_topics_says_so(examined_count: int, ending: str) -> None:
+    pair = pb.Topic(name="pair", min_insync_replicas=2, partitions=[pb.Partition(replicas=[4, 5])])
+    description = cluster(writable_partition_counts={0: 5, 1: 1})
+    quorum = combine(Survey((leader(1),)))
+    verdict = health_wording.to_json(assess(quorum, description, [pair] * examined_count), quorum)
+    command = "`klamm topics describe --at-min-isr-partitions`"
+    assert verdict["tolerance"]["detail"].endswith(ending.format(command))
+    assert verdict["tolerance"]["unlisted_fragile_partitions"] == 5 - examined_count

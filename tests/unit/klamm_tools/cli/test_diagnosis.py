@@ -84,6 +84,16 @@ def test_missing_voters_are_named_with_the_commands_that_start_them(
     assert controllers.asked == ["close"]
 
 
+def test_suggested_commands_quote_the_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    directory = tmp_path / "my cluster"
+    directory.mkdir()
+    with_processes(directory, "controller-3")
+    told = said(capsys, network(local(leaderless(3))), "status", "--dir", str(directory))
+    assert f"`klamm start controller-1 controller-2 --dir '{directory}'`" in told
+
+
 def test_missing_voters_are_named_outside_of_local_clusters(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
