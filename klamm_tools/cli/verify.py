@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
 from functools import cache, partial
@@ -21,6 +21,7 @@ from klamm_tools.cli import diagnosis, output
 from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.options import Output, OutputOption
 from klamm_tools.local_cluster.processes import cluster_file
+from klamm_tools.terminal import printable
 from klamm_tools.verify import access, report
 from klamm_tools.verify.metadata_history import NotChecked
 from klamm_tools.verify.verdict import Acks, Verdict
@@ -95,9 +96,10 @@ def verify(
     options = Options(
         acks=acks, send_interval_s=SEND_INTERVAL_S, recovery_timeout_s=recovery_timeout_s
     )
-    result = connection.network.run(_run(connection, topic, options, duration_s))
+    name_controller = partial(_controller_name, connection.target.directory)
+    result = connection.network.run(_run(connection, topic, options, duration_s, name_controller))
     with output.tolerating_closed(sys.stdout):
-        _write_report(result, format_)
+        _write_report(result, format_, name_controller)
     with output.tolerating_closed(sys.stderr):
         if result.verdict is Verdict.PASSED:
             _delete_topic(topic, connection.timeout_s)
@@ -106,11 +108,13 @@ def verify(
     raise typer.Exit(EXIT_STATUS[result.verdict])
 
 
-def _write_report(result: report.Report, format_: Output) -> None:
+def _write_report(
+    result: report.Report, format_: Output, name_controller: Callable[[int], str]
+) -> None:
     if format_ is Output.JSON:
         output.write_json(report.as_json(result))
     else:
-        *details, verdict = report.summary(result)
+        *details, verdict = map(printable, report.summary(result, name_controller))
         typer.echo("\n".join(details))
         typer.secho(verdict, fg=_COLOURS[result.verdict], bold=True)
 
@@ -130,7 +134,11 @@ def _create_topic(connection: Connection) -> "Topic":
 
 
 async def _run(
-    connection: Connection, topic: "Topic", options: "Options", duration_s: float
+    connection: Connection,
+    topic: "Topic",
+    options: "Options",
+    duration_s: float,
+    name_controller: Callable[[int], str],
 ) -> report.Report:
     from klamm_tools.cli.verify_session import Session
     from klamm_tools.verify.check import Check
@@ -139,11 +147,12 @@ async def _run(
         try:
             controllers, metadata = await _connect_to_controllers(connection, topic, cleanup)
         except KlammError as error:
-            output.note(f"Metadata will not be checked, nor quorum outages timed. {error}")
+            output.note(
+                printable(f"Metadata will not be checked, nor quorum outages timed. {error}")
+            )
             controllers = None
             metadata = NotChecked(str(error).rstrip("."))
         check = Check(topic, options, controllers, metadata)
-        name_controller = partial(_controller_name, connection.target.directory)
         session = Session(check, duration_s, name_controller, start_timeout_s=connection.timeout_s)
         return await session.run()
 
@@ -203,13 +212,13 @@ async def _connect_to_controllers(
     try:
         await access.retry_through_failover(check_access, timeout_s, on_wait)
     except KlammError as error:
-        output.note(f"Metadata will not be checked. {error}")
+        output.note(printable(f"Metadata will not be checked. {error}"))
         return controllers, NotChecked(str(error).rstrip("."))
     return controllers, metadata
 
 
 def _note_wait(timeout_s: float, error: KlammError) -> None:
-    output.note(f"Waiting for the controllers, for up to {timeout_s:g} s. {error}")
+    output.note(printable(f"Waiting for the controllers, for up to {timeout_s:g} s. {error}"))
 
 
 async def _metadata_check(
@@ -235,4 +244,6 @@ def _delete_topic(topic: "Topic", timeout_s: float) -> None:
             brokers.servers, timeout_s, brokers.security, delete, identity=brokers.identity
         )
     except KlammError as error:
-        output.note(f"Topic {topic.name} may still exist, so delete it yourself. {error}")
+        output.note(
+            printable(f"Topic {topic.name} may still exist, so delete it yourself. {error}")
+        )

@@ -11,18 +11,13 @@ import typer
 
 from klamm.common.formatting import format_count
 from klamm_tools.cli.output import tolerating_closed
+from klamm_tools.terminal import printable
 from klamm_tools.verify import report
 from klamm_tools.verify.check import Check
 from klamm_tools.verify.metadata_check import MetadataCheck
+from klamm_tools.verify.narration import Narrator
 
 TICK_S = 0.25
-
-ANNOUNCE_AFTER_MS = 1_000
-"""A shorter interruption is printed only once, when it has ended."""
-
-GATHER_DELAYS_MS = 1_500
-"""How long a pause without a leader change waits for others to share its line. One slow broker
-delays many partitions, but they do not all resume at the same moment."""
 
 LOGGED_PROGRESS_MS = 2_000
 """How often progress is printed if standard error is not a terminal."""
@@ -30,8 +25,6 @@ LOGGED_PROGRESS_MS = 2_000
 REPEATED_SIGNAL_MS = 1_000
 """A signal this soon after the traffic has stopped is ignored: `timeout` and `uv run` can deliver
 one signal twice."""
-
-_WHY_DELAYED = "Such pauses are common during a failover, and do not affect the verdict."
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _CLEAR_LINE = "\r\x1b[K"
@@ -62,11 +55,7 @@ class Session:
         self._stopped_ms: int | None = None
         self._is_terminal = sys.stderr.isatty()
         self._next_progress_ms = LOGGED_PROGRESS_MS
-        self._stalls: set[tuple[report.Subject, int]] = set()
-        """The ongoing interruptions that were announced, each with its start time."""
-        self._delays: list[report.Incident] = []
-        """The pauses without a leader change that will be printed at `_delays_due_ms`."""
-        self._delays_due_ms = 0
+        self._narrator = Narrator(name_controller)
         self._producer_errors: dict[int, str] = {}
         """For each partition, the last error that was printed, so that it is not repeated."""
         self._obstacles: set[tuple[int, str]] = set()
@@ -83,8 +72,7 @@ class Session:
         try:
             while not check_task.done():
                 await asyncio.wait([check_task], timeout=TICK_S)
-                self._show_interruptions()
-                self._show_delays(is_urgent=check_task.done())
+                self._show_interruptions(is_last=check_task.done())
                 if check_task.done():
                     break  # The report gives the remaining obstacles, and nothing waits any more.
                 self._show_errors()
@@ -136,30 +124,12 @@ class Session:
             self._check.stop.set()
             self._print("Stopped sending. Rereading the topic; press Ctrl-C to give up.")
 
-    def _show_interruptions(self) -> None:
-        ongoing = {
-            (incident.subject, incident.interruption.start_ms): incident
-            for incident in self._check.ongoing()
-            if incident.interruption.duration_ms >= ANNOUNCE_AFTER_MS
-        }
-        started = [incident for key, incident in ongoing.items() if key not in self._stalls]
-        self._stalls = set(ongoing)
-        ended = self._check.take_ended()
-        if not self._delays:
-            self._delays_due_ms = self._check.elapsed_ms() + GATHER_DELAYS_MS
-        self._delays += [incident for incident in ended if incident.is_delay]
-        others = [incident for incident in ended if not incident.is_delay]
-        if started:  # A partition's earlier pause has to come before the news that it has stopped.
-            self._show_delays(is_urgent=True)
-        for sentence in report.describe_incidents([*others, *started], self._name_controller):
+    def _show_interruptions(self, *, is_last: bool) -> None:
+        check = self._check
+        for sentence in self._narrator.update(
+            check.elapsed_ms(), check.take_ended(), check.ongoing(), is_last=is_last
+        ):
             self._print(sentence)
-
-    def _show_delays(self, *, is_urgent: bool) -> None:
-        if self._delays and (is_urgent or self._check.elapsed_ms() >= self._delays_due_ms):
-            for sentence in report.describe_incidents(self._delays, self._name_controller):
-                self._print(sentence)
-            self._print_once(_WHY_DELAYED)
-            self._delays.clear()
 
     def _show_errors(self) -> None:
         errors = dict(self._check.take_producer_errors())
@@ -215,7 +185,7 @@ class Session:
             self._print(progress)
 
     def _print(self, sentence: str) -> None:
-        self._write(f"{self._stamped(sentence)}\n")
+        self._write(f"{self._stamped(printable(sentence))}\n")
 
     def _print_once(self, sentence: str) -> None:
         if sentence not in self._printed:

@@ -19,6 +19,8 @@ These modules are pure:
     replicas          tracks which replicas are intact, damaged or different
     metadata_history  finds lost metadata changes and stale reads
     availability      derives interruptions from the times of successful requests
+    incident_log      keeps the latest interruptions for the report
+    narration         decides what to say about interruptions during the run
     number_set        stores record numbers as ranges
     report            formats the results as text or JSON
 

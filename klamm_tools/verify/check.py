@@ -1,7 +1,6 @@
 """Runs a check: sends traffic to every partition until stopped, then looks for losses."""
 
 import asyncio
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -9,6 +8,7 @@ from klamm.common.clock import SystemClock
 from klamm_tools.admin_client.controllers import ControllerApi
 from klamm_tools.verify import quorum_probe
 from klamm_tools.verify.availability import Availability
+from klamm_tools.verify.incident_log import IncidentLog
 from klamm_tools.verify.metadata_check import MetadataCheck
 from klamm_tools.verify.metadata_history import NotChecked
 from klamm_tools.verify.producer import NumberedProducer
@@ -19,9 +19,6 @@ from klamm_tools.verify.verdict import Acks, History, NotJudged, PartitionResult
 
 WRITE_THRESHOLD_MS = 500
 """A shorter pause in a partition's writes counts as an interruption only if the leader changed."""
-
-INCIDENTS_MAX = 1_000
-"""The report keeps this many of the latest interruptions that have ended."""
 
 _NO_METADATA_CHECK = NotChecked("It was not requested")
 
@@ -125,7 +122,7 @@ class Check:
         self._controllers = controllers
         self._clock = SystemClock()
         self._start_ms = self._clock.monotonic_ms()
-        self._incidents = deque[Incident](maxlen=INCIDENTS_MAX)
+        self._incidents = IncidentLog()
         self.partitions = [
             PartitionCheck(topic, partition, options, controllers, self.elapsed_ms)
             for partition in range(topic.partitions)
@@ -210,6 +207,7 @@ class Check:
             acks=self.options.acks,
             partitions=[check.result(now_ms) for check in self.partitions],
             metadata=metadata if isinstance(metadata, NotChecked) else metadata.findings(),
-            incidents=[*self._incidents, *self.ongoing()],
+            incidents=[*self._incidents.kept, *self.ongoing()],
+            omitted_incident_count=self._incidents.omitted_count,
             longest_quorum_pause_ms=None if quorum is None else quorum.longest_pause_ms(now_ms),
         )

@@ -1,7 +1,7 @@
 """The results of a check, as text and as JSON."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
@@ -61,10 +61,14 @@ class Incident(NamedTuple):
     interruption: Interruption
 
     @property
+    def is_failover(self) -> bool:
+        return self.interruption.leader_change is not None
+
+    @property
     def is_delay(self) -> bool:
         """Whether this is a pause in a partition's writes that ended without a leader change."""
         has_ended = self.interruption.state is State.ENDED
-        return self.subject != QUORUM and has_ended and self.interruption.leader_change is None
+        return self.subject != QUORUM and has_ended and not self.is_failover
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +78,8 @@ class Report:
     partitions: Sequence[PartitionResult]
     metadata: MetadataFindings | NotChecked
     incidents: Sequence[Incident]
+    omitted_incident_count: int = 0
+    """The number of earlier interruptions that `incidents` lacks."""
     longest_quorum_pause_ms: int | None
     """None if the quorum was not probed."""
 
@@ -125,13 +131,19 @@ def _totals(results: Sequence[PartitionResult]) -> _Totals:
     )
 
 
-def summary(report: Report) -> list[str]:
+def summary(
+    report: Report, name_controller: Callable[[int], str] = "controller-{}".format
+) -> list[str]:
     """The lines of the final report. The last one is the verdict."""
     totals = _totals(report.partitions)
     pauses = f"Longest pause: {_seconds(totals.longest_pause_ms)} for writes"
     if report.longest_quorum_pause_ms is not None:
         pauses += f", {_seconds(report.longest_quorum_pause_ms)} for the quorum"
-    lines = [*_problems(report.partitions), *_replica_problems(report.partitions)]
+    lines = [
+        *_failovers(report.incidents, name_controller),
+        *_problems(report.partitions),
+        *_replica_problems(report.partitions),
+    ]
     if totals.acknowledged:
         lines.append(f"{pauses}.")
     ongoing = [
@@ -156,6 +168,22 @@ def summary(report: Report) -> list[str]:
             f"{intact_count} of {format_count(len(replicas), 'replica')} read and found intact."
         )
     return [*lines, *_describe_metadata(report.metadata), _verdict_line(report, totals)]
+
+
+def _failovers(
+    incidents: Iterable[Incident], name_controller: Callable[[int], str]
+) -> Iterator[str]:
+    """One line for each node that was replaced as a leader, however often that happened."""
+    successors = defaultdict[str, set[str]](set)
+    subjects = defaultdict[str, set[Subject]](set)
+    for subject, interruption in incidents:
+        if (change := interruption.leader_change) is not None:
+            name = name_controller if subject == QUORUM else "broker-{}".format
+            successors[name(change.old_id)].add(name(change.new_id))
+            subjects[name(change.old_id)].add(subject)
+    for node, names in successors.items():
+        new_leaders = join_names(sorted(names))
+        yield f"Failover: {new_leaders} took over from {node} in {_subject_names(subjects[node])}."
 
 
 def _verdict_line(report: Report, totals: _Totals) -> str:
@@ -292,6 +320,23 @@ def describe_incidents(
         yield f"{partition_names(stopped).capitalize()} stopped accepting writes."
 
 
+def sum_up_pauses(pauses: Sequence[Incident]) -> str:
+    """One sentence for any number of pauses that ended without a leader change."""
+    longest = _seconds(max(pause.interruption.duration_ms for pause in pauses))
+    return (
+        f"{format_count(len(pauses), 'more pause')} of up to {longest} ended without a leader "
+        f"change, in {_subject_names({pause.subject for pause in pauses})}."
+    )
+
+
+def _subject_names(subjects: Collection[Subject]) -> str:
+    partitions = sorted(subject for subject in subjects if isinstance(subject, int))
+    names = ["the quorum"] if QUORUM in subjects else []
+    if partitions:
+        names.append(partition_names(partitions))
+    return " and ".join(names)
+
+
 def _describe_ended_interruption(
     subject: Subject, interruption: Interruption, name_controller: Callable[[int], str]
 ) -> str:
@@ -346,6 +391,7 @@ def as_json(report: Report) -> dict[str, Any]:
             for subject, interruption in incidents
             if subject == QUORUM
         ],
+        "omitted_interruptions": report.omitted_incident_count,
     }
 
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from klamm_tools.verify.availability import Interruption, LeaderChange, State
+from klamm_tools.verify.incident_log import INCIDENTS_MAX, IncidentLog
 from klamm_tools.verify.metadata_history import MetadataFindings, NotChecked
 from klamm_tools.verify.number_set import NumberSet
 from klamm_tools.verify.replicas import Replica, ReplicaFault, ReplicaState
@@ -239,6 +240,29 @@ def test_pauses_without_a_leader_change_share_a_sentence() -> None:
         "Partition 1 accepted no writes for 0.60 s; broker-2 took over from broker-1.",
         "Partitions 0 and 2 accepted no writes for up to 0.80 s, and resumed with the same leader.",
     ]
+
+
+def test_the_report_repeats_the_failovers_however_many_pauses_followed() -> None:
+    pause = Interruption(state=State.ENDED, start_ms=0, duration_ms=600)
+    log = IncidentLog()
+    log.extend(
+        [
+            Incident(QUORUM, replace(pause, leader_change=LeaderChange(1, 3))),
+            Incident(2, replace(pause, leader_change=LeaderChange(1, 2))),
+            Incident(0, replace(pause, leader_change=LeaderChange(1, 3))),
+            *[Incident(0, pause)] * (INCIDENTS_MAX + 7),
+        ]
+    )
+    result = replace(
+        report(partition("0", "0", "0")),
+        incidents=log.kept,
+        omitted_incident_count=log.omitted_count,
+    )
+    assert summary(result)[:2] == [
+        "Failover: controller-3 took over from controller-1 in the quorum.",
+        "Failover: broker-2 and broker-3 took over from broker-1 in partitions 0 and 2.",
+    ]
+    assert as_json(result)["omitted_interruptions"] == 7
 
 
 def test_memory_does_not_grow_with_the_number_of_records() -> None:
