@@ -49,15 +49,25 @@ class Fetched(NamedTuple):
     """The offset after the records. It may also skip records that are not meant for consumers."""
 
 
+class Page(NamedTuple):
+    records: list[StoredRecord]
+    next_positions: Positions
+    unavailable: list[int]
+    """The partitions that were not read, because no leader responded for them."""
+    has_more: bool
+    """Whether the other partitions continue after `next_positions`."""
+
+
 async def positions_at(client: KafkaClient, topic: str, timestamp: int) -> Positions:
     """Return each partition's first offset at or after a timestamp, or else its end offset.
+    Partitions without a leader are omitted.
 
     Args:
         client: The cluster.
         topic: The topic's name.
         timestamp: In milliseconds since the Unix epoch, or a `Timestamp`.
     """
-    partitions = [TopicPartition(topic, index) for index in await _partitions(client, topic)]
+    partitions = [TopicPartition(topic, index) for index in await partitions_of(client, topic)]
     positions = {}
     # A leader that cannot prove that it still leads reports only the earliest offset.
     if timestamp not in (Timestamp.EARLIEST, Timestamp.LATEST):
@@ -67,15 +77,25 @@ async def positions_at(client: KafkaClient, topic: str, timestamp: int) -> Posit
 
 
 async def last_positions(client: KafkaClient, topic: str, count: int) -> Positions:
-    """The beginning of the last `count` offsets in each partition."""
+    """The beginning of the last `count` offsets in each partition that has a leader."""
     starts = await positions_at(client, topic, Timestamp.EARLIEST)
     ends = await positions_at(client, topic, Timestamp.LATEST)
-    return {index: max(starts[index], end - count) for index, end in ends.items()}
+    return {
+        index: max(starts[index], end - count) for index, end in ends.items() if index in starts
+    }
 
 
 async def read(
     client: KafkaClient, topic: str, positions: Mapping[int, int], limit: int
 ) -> tuple[list[StoredRecord], Positions]:
+    """The records and the next positions of `read_page`, which also describes the errors."""
+    page = await read_page(client, topic, positions, limit)
+    return page.records, page.next_positions
+
+
+async def read_page(
+    client: KafkaClient, topic: str, positions: Mapping[int, int], limit: int
+) -> Page:
     """Read records that are stored already, the oldest first.
 
     Args:
@@ -85,15 +105,12 @@ async def read(
             has been deleted, reading starts at the first remaining one.
         limit: The maximum number of records to return.
 
-    Returns:
-        The records, and the positions after them.
-
     Raises:
         ApiError: REQUEST_TIMED_OUT: A broker could not load the records from its disk in time.
     """
     if not positions:
-        return [], {}
-    fetched = await _fetch(client, topic, positions)
+        return Page([], {}, [], has_more=False)
+    fetched, high_watermarks = await _fetch(client, topic, positions)
     next_positions = dict(positions)
     records: list[StoredRecord] = []
     unread = {index: data.records for index, data in fetched.items() if data.records}
@@ -107,10 +124,12 @@ async def read(
     for index, data in fetched.items():
         if index not in unread:
             next_positions[index] = max(next_positions[index], data.end)
-    return records, next_positions
+    has_more = any(next_positions[index] < end for index, end in high_watermarks.items())
+    return Page(records, next_positions, sorted(positions.keys() - fetched.keys()), has_more)
 
 
-async def _partitions(client: KafkaClient, topic: str) -> list[int]:
+async def partitions_of(client: KafkaClient, topic: str) -> list[int]:
+    """The indexes of all partitions of a topic, with or without a leader."""
     response = await client.metadata([topic])
     check(response.topics[0])
     return sorted(partition.partition_index for partition in response.topics[0].partitions)
@@ -152,6 +171,8 @@ async def _fetch_partitions(
             waits=False,
             version_max=LEADER_ONLY_FETCH_VERSION,
         )
+        for _, index in topic_partitions:  # Its leader may have failed since the last round.
+            fetched_partitions.pop(index, None)
         left_out = []
         for (_, index), partition_data in responses.items():
             fetched_partitions[index] = partition_data
@@ -173,8 +194,10 @@ async def _fetch_partitions(
 
 async def _fetch(
     client: KafkaClient, topic: str, positions: Mapping[int, int]
-) -> dict[int, Fetched]:
+) -> tuple[dict[int, Fetched], Positions]:
+    """The records of each partition whose leader responds, and the known high watermarks."""
     fetched: dict[int, Fetched] = {}
+    high_watermarks: Positions = {}
     out_of_range: list[int] = []
     for index, partition_data in (await _fetch_partitions(client, topic, positions)).items():
         if partition_data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
@@ -182,16 +205,20 @@ async def _fetch(
             continue
         check(partition_data)
         fetched[index] = decode_batches(partition_data.received_records, positions[index])
+        high_watermarks[index] = partition_data.high_watermark
     if out_of_range:
         log_start_offsets = await positions_at(client, topic, Timestamp.EARLIEST)
-        retry_positions = {
-            index: log_start_offsets[index]
-            for index in out_of_range
-            if log_start_offsets[index] > positions[index]
-        }
-        if retry_positions:  # Otherwise they are past the end, and there is nothing to read yet.
-            fetched |= await _fetch(client, topic, retry_positions)
-    return fetched
+        retry_positions = {}
+        for index in log_start_offsets.keys() & out_of_range:
+            if log_start_offsets[index] > positions[index]:
+                retry_positions[index] = log_start_offsets[index]
+            else:  # It is past the end, and there is nothing to read yet.
+                fetched[index] = Fetched(deque(), positions[index])
+        if retry_positions:
+            retried, retried_high_watermarks = await _fetch(client, topic, retry_positions)
+            fetched |= retried
+            high_watermarks |= retried_high_watermarks
+    return fetched, high_watermarks
 
 
 def decode_batches(

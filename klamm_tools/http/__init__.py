@@ -13,6 +13,6 @@
     GET  /docs/…           docs: the documentation, for links of the page
     GET  /openapi.json     describes /api and /v3
 
-`access` decides who may send which requests, `paths` allows `/` in the ids of groups, and `server`
+`access` decides who may send which requests, `paths` allows any id for a group, and `server`
 puts the routes together. `listening` opens the port, and `thread` serves it from another thread.
 """

@@ -1,5 +1,6 @@
-"""Reads the console's table of consumer groups and share groups from the brokers."""
+"""Reads the console's table of groups, and decides for it and for REST what is unknown."""
 
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
@@ -27,9 +28,7 @@ async def read(client: KafkaClient) -> Table:
     Raises:
         UnreachableError: No broker responds, or the list would be incomplete.
     """
-    # Each broker lists only the groups that it coordinates, so nobody reports the missing ones.
-    (offsets,) = (await client.metadata([OFFSETS_TOPIC])).topics
-    if any(partition.leader_id == NO_NODE for partition in offsets.partitions):
+    if not await can_list_all(client):
         raise UnreachableError("some groups have no coordinator")
     rows = []
     omitted_count = 0
@@ -50,15 +49,30 @@ async def read(client: KafkaClient) -> Table:
     return Table(rows, omitted_count)
 
 
+async def can_list_all(client: KafkaClient) -> bool:
+    """Whether every group has a coordinator. Each broker lists only the groups that it coordinates,
+    so nobody reports the missing ones."""
+    (offsets,) = (await client.metadata([OFFSETS_TOPIC])).topics
+    return all(partition.leader_id != NO_NODE for partition in offsets.partitions)
+
+
+def lag_of(position: groups.Position) -> int | None:
+    """The records that a group has left to read in a partition; None if no leader has told."""
+    return None if position.start is None or position.end is None else position.unread
+
+
+def total(lags: Iterable[int | None]) -> int | None:
+    """The sum of some lags, which is unknown if one of them is."""
+    lags = list(lags)
+    return None if None in lags else sum(filter(None, lags))
+
+
 async def _consumer_group(client: KafkaClient, name: str) -> tuple[groups.Group, int | None]:
     group, positions = await groups.progress(client, name, waits=False)
-    if any(position.end is None for position in positions):
-        return group, None
-    return group, sum(position.unread for position in positions)
+    return group, total(map(lag_of, positions))
 
 
 async def _share_group(client: KafkaClient, name: str) -> tuple[groups.Group, int | None]:
     group = await share_groups.describe(client, name)
     starts = await share_groups.offsets(client, name)
-    lags = [start.lag for start in starts.values() if start is not None]
-    return group, None if None in lags else sum(filter(None, lags))
+    return group, total(start.lag for start in starts.values() if start is not None)

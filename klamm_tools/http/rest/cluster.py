@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
-from urllib.parse import quote
 
 from fastapi import APIRouter, Depends, HTTPException, Request, Response
 from fastapi.exceptions import RequestValidationError
@@ -27,6 +26,7 @@ from klamm.protocol.messages.describe_cluster import (
 )
 from klamm_tools.admin_client.kafka_client import KafkaClient
 from klamm_tools.admin_client.same_cluster import Brokers
+from klamm_tools.http.paths import segment_of
 
 TIMEOUT_S = 10.0
 """The timeout of a request to the brokers."""
@@ -145,7 +145,7 @@ class Cluster:
         return {"related": self._url(path)}
 
     def _url(self, path: tuple[object, ...]) -> str:
-        return "/".join([self.root, *(quote(str(part), safe="") for part in path)])
+        return "/".join([self.root, *(segment_of(str(part)) for part in path)])
 
 
 def brokers_of(request: Request) -> Brokers:

@@ -9,6 +9,7 @@ from pydantic import Field
 from klamm.common.ids import TopicPartition
 from klamm_tools.admin_client import groups
 from klamm_tools.admin_client.groups import Position
+from klamm_tools.http import group_lags
 from klamm_tools.http.paths import GroupId
 from klamm_tools.http.rest.cluster import (
     CLUSTER_PATH,
@@ -31,12 +32,16 @@ class NewPosition(Body):
 
 @routes.get("")
 async def list_groups(cluster: ClusterFromPath) -> Json:
-    """List the consumer groups with their states."""
+    """List the consumer groups with their states. `is_complete` is false if groups may be missing,
+    because a partition of `__consumer_offsets` has no leader."""
     resources = [
         _group_json(cluster, group.group_id, group.group_state, group.group_type)
         for group in await groups.list_groups(cluster.client)
     ]
-    return cluster.collection("KafkaConsumerGroup", (GROUPS,), resources)
+    return {
+        **cluster.collection("KafkaConsumerGroup", (GROUPS,), resources),
+        "is_complete": await group_lags.can_list_all(cluster.client),
+    }
 
 
 @routes.get("/{group}")
@@ -87,9 +92,12 @@ async def describe_consumer(cluster: ClusterFromPath, group: GroupId, consumer: 
 
 @routes.get("/{group}/lag-summary")
 async def summarize_lag(cluster: ClusterFromPath, group: GroupId) -> Json:
-    """The group's total lag, and the partition with the highest lag."""
+    """The group's total lag, and the partition with the highest lag. Both are null if the lag of
+    any partition is unknown."""
     _, positions = await groups.progress(cluster.client, group, waits=False)
-    most_lagging = max(positions, key=lambda position: position.unread, default=None)
+    total_lag = group_lags.total(map(group_lags.lag_of, positions))
+    comparable = [] if total_lag is None else positions
+    most_lagging = max(comparable, key=lambda position: position.unread, default=None)
     member = None if most_lagging is None else most_lagging.member
     return cluster.resource(
         "KafkaConsumerGroupLagSummary",
@@ -100,14 +108,15 @@ async def summarize_lag(cluster: ClusterFromPath, group: GroupId) -> Json:
         max_lag_client_id=member and member.client_id,
         max_lag_topic_name=most_lagging and most_lagging.topic,
         max_lag_partition_id=most_lagging and most_lagging.partition,
-        max_lag=most_lagging.unread if most_lagging else 0,
-        total_lag=sum(position.unread for position in positions),
+        max_lag=most_lagging.unread if most_lagging else total_lag,
+        total_lag=total_lag,
     )
 
 
 @routes.get("/{group}/lags")
 async def list_lags(cluster: ClusterFromPath, group: GroupId) -> Json:
-    """The group's committed offset and lag in each partition."""
+    """The group's committed offset and lag in each partition. `log_end_offset` and `lag` are null
+    while the partition has no leader."""
     _, positions = await groups.progress(cluster.client, group, waits=False)
     resources = (_lag(cluster, group, position) for position in positions)
     return cluster.collection("KafkaConsumerLag", (GROUPS, group, "lags"), resources)
@@ -159,5 +168,5 @@ def _lag(cluster: Cluster, group: str, position: Position) -> Json:
         client_id=member and member.client_id,
         current_offset=position.committed,
         log_end_offset=position.end,
-        lag=position.unread,
+        lag=group_lags.lag_of(position),
     )

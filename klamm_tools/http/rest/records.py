@@ -5,7 +5,7 @@ import base64
 import binascii
 import json
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache, partial
 from typing import Annotated, Any, Literal
@@ -90,43 +90,68 @@ async def read_records(
     partition: Annotated[int | None, Query(ge=0)] = None,
     limit: Annotated[int, Query(ge=1, le=RECORDS_MAX)] = 100,
     cut: Annotated[int | None, Query(ge=0)] = None,
+    resume: Annotated[str | None, Query(pattern=f"^{_POSITIONS.pattern}$")] = None,
 ) -> Json:
     """Read the stored records of all partitions or of one partition, oldest first. Keys and values
     are truncated to `cut` bytes; a truncated key or value has the field `cut`. `from` is where to
     start: `earliest`, `latest`, an offset, `-10` for the last ten of each partition, a time such as
-    `2026-12-31T18:00Z`, or `PARTITION:OFFSET,…`. The URL in `metadata.next` continues after the
-    last record, even if there are no later records yet."""
-    positions = await _positions(cluster, topic, start)
+    `2026-12-31T18:00Z`, or `PARTITION:OFFSET,…` for only these partitions.
+
+    `unavailable_partition_ids` lists the partitions that could not be read because they have no
+    leader. `has_more` says whether the others continue after this page. The URL in `metadata.next`
+    continues after the last record, even if there are no later records yet. It also covers
+    partitions that return or are added later: its `resume`, a list of `PARTITION:OFFSET`, overrides
+    `from` for the partitions that it names."""
+    is_listed = _POSITIONS.fullmatch(start) is not None
+    known = _parse_positions(start) if is_listed else {}
+    wanted = set(known or await records.partitions_of(cluster.client, topic))
     if partition is not None:
-        if partition not in positions:
+        if partition not in wanted:
             raise HTTPException(404, f"{topic} has no partition {partition}")
-        positions = {partition: positions[partition]}
-    stored_records, next_positions = await records.read(cluster.client, topic, positions, limit)
-    next_start = ",".join(f"{index}:{offset}" for index, offset in sorted(next_positions.items()))
-    path = "topics", topic, "records"
-    query = urlencode({"from": next_start, "limit": limit}, safe=":,")
-    if cut is not None:
-        query += f"&cut={cut}"
-    resources = [_record_json(cluster, topic, record, cut) for record in stored_records]
-    return cluster.collection(
-        "KafkaRecord", path, resources, next_url=f"{cluster.related(*path)['related']}?{query}"
+        wanted = {partition}
+    known |= _parse_positions(resume) if resume else {}
+    if wanted - known.keys():
+        known = await _find_positions(cluster, topic, start, wanted) | known
+    positions = {index: known[index] for index in wanted & known.keys()}
+    page = await records.read_page(cluster.client, topic, positions, limit)
+
+    without_position = wanted - positions.keys()
+    reached = ",".join(f"{index}:{offset}" for index, offset in sorted(page.next_positions.items()))
+    query: dict[str, object] = {"from": reached}
+    if not is_listed:
+        # Once all partitions have a position, any other one is new, and so are all its records.
+        query = {"from": start if without_position else "earliest", "resume": reached or None}
+    query |= {"partition": partition, "limit": limit, "cut": cut}
+    encoded = urlencode(
+        {key: value for key, value in query.items() if value is not None}, safe=":,"
     )
+    path = "topics", topic, "records"
+    resources = [_record_json(cluster, topic, record, cut) for record in page.records]
+    next_url = f"{cluster.related(*path)['related']}?{encoded}"
+    return {
+        **cluster.collection("KafkaRecord", path, resources, next_url),
+        "unavailable_partition_ids": sorted({*without_position, *page.unavailable}),
+        "has_more": page.has_more,
+    }
 
 
-async def _positions(cluster: Cluster, topic: str, start: str) -> Positions:
-    """Parse the position at which reading begins.
+def _parse_positions(text: str) -> Positions:
+    pairs = (pair.split(":") for pair in text.split(","))
+    return {int(index): int(offset) for index, offset in pairs}
+
+
+async def _find_positions(
+    cluster: Cluster, topic: str, start: str, partitions: Iterable[int]
+) -> Positions:
+    """Find the offsets at which reading begins. Partitions without a leader may be omitted.
 
     Raises:
         ValueError: `start` is invalid.
     """
-    if _POSITIONS.fullmatch(start):
-        pairs = (pair.split(":") for pair in start.split(","))
-        return {int(index): int(offset) for index, offset in pairs}
     if re.fullmatch(r"-\d{1,9}", start):
         return await records.last_positions(cluster.client, topic, -int(start))
     if re.fullmatch(r"\d{1,18}", start):
-        ends = await records.positions_at(cluster.client, topic, Timestamp.LATEST)
-        return dict.fromkeys(ends, int(start))
+        return dict.fromkeys(partitions, int(start))
     if start in ("earliest", "latest"):
         return await records.positions_at(cluster.client, topic, Timestamp[start.upper()])
     try:

@@ -10,6 +10,7 @@ from klamm.common.ids import TopicPartition
 from klamm_tools.admin_client import groups, offsets, share_groups
 from klamm_tools.admin_client.groups import Group
 from klamm_tools.admin_client.offsets import Timestamp
+from klamm_tools.http import group_lags
 from klamm_tools.http.paths import GroupId
 from klamm_tools.http.rest.cluster import (
     CLUSTER_PATH,
@@ -32,7 +33,8 @@ class NewStart(Body):
 
 @routes.get("")
 async def list_share_groups(cluster: ClusterFromPath) -> Json:
-    """List the share groups with their states."""
+    """List the share groups with their states. `is_complete` is false if groups may be missing,
+    because a partition of `__consumer_offsets` has no leader."""
     resources = []
     for listed in await share_groups.list_groups(cluster.client):
         try:
@@ -42,7 +44,10 @@ async def list_share_groups(cluster: ClusterFromPath) -> Json:
         except ApiError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:  # It was deleted meanwhile.
                 raise
-    return cluster.collection("KafkaShareGroup", (GROUPS,), resources)
+    return {
+        **cluster.collection("KafkaShareGroup", (GROUPS,), resources),
+        "is_complete": await group_lags.can_list_all(cluster.client),
+    }
 
 
 @routes.get("/{group}")
@@ -92,7 +97,7 @@ async def describe_share_group_consumer(
 @routes.get("/{group}/lags")
 async def list_share_group_lags(cluster: ClusterFromPath, group: GroupId) -> Json:
     """The share group's progress in each partition. All records before `start_offset` are finished,
-    and `lag` is the number of later records that are not finished yet."""
+    and `lag` is the number of later records that are not finished yet, or null if unknown."""
     starts = await share_groups.offsets(cluster.client, group)
     ends = await offsets.find(cluster.client, starts, Timestamp.LATEST, waits=False)
     resources = (
