@@ -1,7 +1,7 @@
 """Builds the console's health summary and node tables, marking any values that are unknown."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from klamm.quorum_status import wording
@@ -66,6 +66,24 @@ def describe(
         "topic_count": None if report is None else cluster.topic_count,
         "topics": None if report is None else report.topics,
     }
+
+
+def just_elected(quorum: QuorumStatus) -> QuorumStatus:
+    """Reserve judgement on the controllers that respond, but do not follow the new leader yet.
+
+    Controllers respond at different moments, so a healthy follower's report may be from before the
+    election, and the leader's from before that follower's first fetch.
+    """
+    if quorum.leader is None:
+        return quorum
+    astray = (ControllerState.LEADERLESS, ControllerState.UNREACHABLE)
+    controllers = tuple(
+        replace(controller, state=ControllerState.UNCONFIRMED)
+        if controller.view is not None and controller.state in astray
+        else controller
+        for controller in quorum.controllers
+    )
+    return replace(quorum, controllers=controllers)
 
 
 def _outage_notes(quorum: QuorumStatus) -> list[str]:

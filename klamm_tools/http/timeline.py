@@ -42,6 +42,7 @@ from klamm_tools.admin_client.history.outages import Notice, Phase
 from klamm_tools.admin_client.history.wording import (
     Wording,
     interval_text,
+    is_cut,
     outage_title,
     replacement_title,
 )
@@ -149,10 +150,17 @@ class Timeline:
         """Add an entry. `voters` names the current voters, to decide whom a cut isolates."""
         if isinstance(entry, Decision) and self._extend_run(entry):
             return
-        if isinstance(entry, Decision) and _is_catch_up(entry):
-            entry = self._fold(entry)
+        row_id = next(self._row_ids)
+        offsets = [entry.offset] if isinstance(entry, Decision) else []
+        if isinstance(entry, Decision) and (earlier := self._take_row_to_fold(entry)):
+            assert isinstance(earlier.entry, Decision)
+            changes = earlier.entry.changes + entry.changes
+            entry = replace(earlier.entry, changes=changes, requester=None)
+            row_id = earlier.json["id"]  # The page keeps a row open only while it keeps its id.
+            offsets = earlier.json["offsets"] + offsets
         marks = self._marks(entry)
-        json = self._wording.entry_json(entry) | {"id": next(self._row_ids), "marks": marks}
+        json = self._wording.entry_json(entry) | {"are_changes_cut": is_cut(entry)}
+        json |= {"id": row_id, "marks": marks, "offsets": offsets}
         if isinstance(entry, Decision):
             leaders = _new_leaders(entry)
             json["offline_count"] = leaders.count(NO_NODE)
@@ -203,8 +211,8 @@ class Timeline:
         self._rows[indexes[-1]] = row._replace(entry=run, json=json)
         return True
 
-    def _fold(self, catch_up: Decision) -> Decision:
-        """If a recent row says that the same brokers caught up, remove it and merge the two.
+    def _take_row_to_fold(self, catch_up: Decision) -> _Row | None:
+        """If a decision and a recent row say that the same brokers caught up, remove that row.
 
         A returning broker rejoins its ISRs a few at a time. A row for each of those decisions would
         push the failover itself off the timeline.
@@ -218,8 +226,8 @@ class Timeline:
             )
             if is_repeat and len(earlier.changes) < FOLDED_CHANGES_MAX:
                 self._rows.remove(row)
-                return replace(earlier, changes=earlier.changes + catch_up.changes, requester=None)
-        return catch_up
+                return row
+        return None
 
     def _marks(self, entry: Entry) -> dict[str, Mark]:
         if isinstance(entry, Notice):

@@ -29,6 +29,9 @@ UPDATE_INTERVAL_S = 1.0
 UPDATE_PAUSE_S = 0.1
 """The minimum interval between updates, so that many changes are shown together."""
 
+FOLLOW_S = 1.0
+"""How long the controllers get to follow a new leader, before the page says that one does not."""
+
 GROUPS_INTERVAL_S = 2.0
 """The interval of updates of the consumer groups."""
 
@@ -69,6 +72,8 @@ class View:
         """None until the controllers were asked."""
         self._running: set[int] = set()
         """The local controllers that were running when that survey began."""
+        self._is_just_elected = False
+        """Whether that survey began before its leader had been known for FOLLOW_S."""
         self._is_survey_due = asyncio.Event()
         self._has_changes = asyncio.Event()
         self._changed = asyncio.Condition()
@@ -111,8 +116,11 @@ class View:
         from klamm.v1.quorum_pb2 import DescribeQuorumRequest
 
         request = DescribeQuorumRequest(include_events=True, include_log=True)
+        epoch = None
+        followed_s = 0.0
         while True:
             self._is_survey_due.clear()
+            began_s = time.monotonic()
             running = self._running_controllers()
             known_voters = {voter.id: voter.address for voter in self._quorum().voters}
             try:
@@ -121,6 +129,10 @@ class View:
                 survey = Survey()
             self._survey = replace(survey, last_known_voters=known_voters)
             self._running = running
+            if (latest_epoch := self._quorum().epoch) not in (None, epoch):
+                epoch = latest_epoch
+                followed_s = time.monotonic() + FOLLOW_S
+            self._is_just_elected = began_s < followed_s
             await self._publish()
             await asyncio.sleep(UPDATE_PAUSE_S)
             with suppress(TimeoutError):
@@ -147,7 +159,8 @@ class View:
     def _quorum(self) -> QuorumStatus:
         """The state of the quorum. What a controller said before it was killed does not count."""
         stopped = self._running - self._running_controllers()
-        return combine((self._survey or Survey()).without(stopped), self._local_controllers())
+        quorum = combine((self._survey or Survey()).without(stopped), self._local_controllers())
+        return overview.just_elected(quorum) if self._is_just_elected else quorum
 
     async def _publish(self) -> None:
         """Put together `now`, and tell the open pages if it has changed."""

@@ -2,6 +2,7 @@
 
 import {followEvents} from "./connection.js";
 import {networkButton, showNetwork} from "./cuts.js";
+import {markDialogsDisconnected} from "./dialog.js";
 import {ask, button, by, counted, element, fill, row, tell} from "./dom.js";
 import {showGrid} from "./grid.js";
 import {showGroup} from "./group.js";
@@ -50,6 +51,7 @@ function markLastKnown(id, isLastKnown) {
 
 function show(view) {
   tell(view.problem);
+  markDialogsDisconnected(false);
   if (!view.controllers) return;
   const processes = view.processes;
   for (const head of document.querySelectorAll("th.acts")) head.hidden = !processes;
@@ -58,7 +60,7 @@ function show(view) {
   by("summary").textContent = [view.cluster_id && `Cluster ${view.cluster_id}`, view.leader && counted(view.topic_count, "topic")].filter(Boolean).join(" · ");
   by("docker-hint").hidden = Boolean(processes);
   by("send").hidden = view.is_read_only;
-  for (const id of ["controllers", "brokers", "strips"]) markLastKnown(id, false);
+  for (const id of ["controllers", "brokers", "strips", "faults"]) markLastKnown(id, false);
   markLastKnown("topics", !view.leader && view.topics !== null);
   markLastKnown("groups", !view.are_groups_current && view.groups.length > 0);
   fill(by("controllers"), view.controllers.map(controller => {
@@ -94,10 +96,11 @@ function showOutOfDate() {
   if (latest?.verdict) showVerdict(Object.values(latest.verdict).map(({question}) => ({question, headline: "Unknown", detail: "", severity: "unknown"})));
   latest = null;
   showHistoryDisconnected();
+  markDialogsDisconnected(true);
   tell("The web console's server is not responding in time, so this page is out of date. Reconnecting…");
   by("summary").textContent = "";
   by("send").hidden = true;
   showNetwork(null);
   for (const control of document.querySelectorAll(":is(#nodes, #topics, #groups) button")) control.disabled = true;
-  for (const id of ["controllers", "brokers", "strips", "topics", "groups"]) markLastKnown(id, true);
+  for (const id of ["controllers", "brokers", "strips", "topics", "groups", "faults"]) markLastKnown(id, true);
 }

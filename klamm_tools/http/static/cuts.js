@@ -1,6 +1,6 @@
 // The network partitions of a local cluster, and a form that separates two sides.
 
-import {ask, button, by, element, fill, row, showError} from "./dom.js";
+import {ask, button, by, element, fill, onSubmit, row, showError} from "./dom.js";
 
 const POLL_MS = 1000;
 
@@ -47,11 +47,10 @@ async function change(path, method, body) {
   return done;
 }
 
-by("new-cut").addEventListener("submit", async event => {
-  event.preventDefault();
+onSubmit(by("new-cut"), async () => {
   const names = selector => [...by("side").querySelectorAll(selector)].map(box => box.value);
   const [node, ...along_with] = names(":checked"), others = names("input:not(:checked)");
   if (!node || !others.length) return showError("Select the nodes of one side: at least one, but not all.");
-  if (await change("/api/cuts", "POST", {node, along_with, others})) event.target.reset();
+  if (await change("/api/cuts", "POST", {node, along_with, others})) by("new-cut").reset();
 });
 setInterval(update, POLL_MS);

@@ -90,33 +90,36 @@ export function showError(message, where = "errors") {
   if (list.children.length > ERRORS_MAX) list.firstChild.remove();
 }
 
+// Calls `act` with a form's fields when it is submitted. Further submissions are ignored until that is done.
+export function onSubmit(form, act) {
+  let isBusy = false;
+  form.addEventListener("submit", async event => {
+    event.preventDefault();
+    if (isBusy) return;
+    const control = form.querySelector("button");
+    control.ariaDisabled = isBusy = true;   // A button that is really disabled would lose the focus.
+    try {
+      await act(form.elements);
+    } finally {
+      control.ariaDisabled = isBusy = false;
+    }
+  });
+}
+
+// An offset can have 63 bits, but a number has only 53. A larger one is kept as its digits.
+const keepDigits = (_key, value, context) => typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER ? context?.source ?? value : value;
+
 // Returns the JSON of a response. If the request fails, shows the error in the element `where` and returns null.
-export async function ask(path, {method = "GET", body, where} = {}) {
-  const options = {method};
+// Once `signal` is aborted, it returns null and shows nothing.
+export async function ask(path, {method = "GET", body, where, signal} = {}) {
+  const options = {method, signal};
   if (body !== undefined) Object.assign(options, {body: JSON.stringify(body), headers: {"content-type": "application/json"}});
   const response = await fetch(path, options).catch(() => null);
-  const content = await response?.json().catch(() => null);   // 204 has no body.
-  if (response?.ok) return content ?? {};
+  const content = await response?.text().then(text => JSON.parse(text, keepDigits)).catch(() => null);
+  if (signal?.aborted) return null;
+  if (response?.status === 204) return {};
+  if (response?.ok && content) return content;
   const detail = content?.message ?? content?.detail ?? `The request failed with status ${response?.status}.`;
-  showError(!response ? "The web console is not responding." : typeof detail === "string" ? detail : JSON.stringify(detail), where);
+  showError(!response || response.ok ? "The web console is not responding." : typeof detail === "string" ? detail : JSON.stringify(detail), where);
   return null;
 }
-
-// Opens a dialog, and calls `update` now and every `interval` ms until it is closed.
-export async function open(id, title, update, interval) {
-  const dialog = by(id);
-  by(`h-${id}`).textContent = title;
-  dialog.querySelector(".errors")?.replaceChildren();
-  if (!dialog.open) dialog.showModal();
-  const round = dialog.round = {};
-  while (dialog.open && dialog.round === round) {
-    await update();
-    if (!interval) return;
-    await new Promise(done => setTimeout(done, interval));
-  }
-}
-
-document.addEventListener("click", event => {
-  const id = event.target.dataset?.closes;
-  if (id) by(id).close();
-});

@@ -1,6 +1,6 @@
 // The faults of requests, with their hits. Only a cluster of `klamm up --http` has them.
 
-import {ask, button, by, element, fill, row} from "./dom.js";
+import {ask, button, by, element, fill, onSubmit, row} from "./dom.js";
 
 const POLL_MS = 1000;
 const APIS = ["Produce", "Fetch", "Metadata", "OffsetCommit", "OffsetFetch", "JoinGroup", "SyncGroup", "Heartbeat", "ConsumerGroupHeartbeat",
@@ -32,9 +32,7 @@ async function change(path, method, body) {
 
 for (const [name, values] of [["api", APIS], ["then", RESULTS]])
   by("new-fault").elements[name].append(...values.map(value => element("option", value)));
-by("new-fault").addEventListener("submit", async event => {
-  event.preventDefault();
-  const {api, topic, client_id, then, times} = event.target.elements;
+onSubmit(by("new-fault"), async ({api, topic, client_id, then, times}) => {
   const body = {api: api.value, then: then.value, times: Number(times.value) || 1};
   if (topic.value) body.topic = topic.value;
   if (client_id.value) body.client_id = client_id.value;

@@ -1,7 +1,9 @@
 // The History section: a timeline with a row per event and a lane per node. `timeline.py` lays it out.
 
+import {changeList} from "./changes.js";
 import {by, clock, counted, element, fill, symbol} from "./dom.js";
 import {followEnd} from "./follow.js";
+import {keyOf, withDroppedRows} from "./kept_rows.js";
 import {explanationLink} from "./why.js";
 
 const WIDE_LANES_MAX = 7;   // With more nodes than this, their names are written vertically.
@@ -10,18 +12,32 @@ const NOTES = {
   "last known": "Newer events may be missing.",
   unavailable: "No controller has returned the metadata log, so elections and metadata changes are not shown.",
 };
-
-const follow = followEnd(by("timeline"), "y", isFollowing => by("to-latest").hidden = isFollowing);
-by("to-latest").addEventListener("click", () => { follow(true); by("timeline").focus() });
+const HELD_NOTE = "There are newer events. Jump to latest to see them.";
 
 let items = new Map();   // The list items by key. Reusing them preserves focus, open details and the scroll position.
 let controllers = [];    // The latest Raft strips, which include each controller's events.
+let shownEpisodes = [];
+let isFollowing = true;
+
+const follow = followEnd(by("timeline"), "y", value => {
+  const hasResumed = value && !isFollowing;
+  by("to-latest").hidden = isFollowing = value;
+  if (hasResumed) document.dispatchEvent(new Event("redraw"));   // This drops the rows that were kept for the reader.
+});
+by("to-latest").addEventListener("click", () => { follow(true); by("timeline").focus() });
 
 // `strips` are the Raft strips, and `currentNodes` are the names of the cluster's nodes.
-export function showHistory({freshness, is_compacted, is_truncated, episodes}, strips, currentNodes) {
+export function showHistory({freshness, is_compacted, is_truncated, episodes: latest}, strips, currentNodes) {
   controllers = strips;
   showFreshness(freshness);
-  by("history-start").textContent = is_truncated ? "Run “klamm events” to see earlier events."
+  const keepsRows = is_truncated && !isFollowing;
+  const episodes = keepsRows ? withDroppedRows(shownEpisodes, latest) : latest;
+  if (!episodes) {
+    by("history-note").textContent = HELD_NOTE;
+    return;
+  }
+  shownEpisodes = episodes;
+  if (!keepsRows) by("history-start").textContent = is_truncated ? "Run “klamm events” to see earlier events."
     : is_compacted ? "Earlier events are no longer in the metadata log." : "";
   const nodes = [...new Set([...currentNodes, ...episodes.flatMap(({rows}) => rows.flatMap(row => Object.keys(row.marks)))])];
   by("timeline").classList.toggle("wide", nodes.length <= WIDE_LANES_MAX);
@@ -46,8 +62,9 @@ function showEpisodes(episodes, nodes) {
   function place(key, create, time, state) {
     const item = previousItems.get(key) ?? listItem(create());
     items.set(key, item);
-    if (item.times && item.times !== state.times) update(item.querySelector("details"), create());
-    item.times = state.times;
+    const decisionCount = state.times && Math.max(state.times, state.offsets.length);
+    if (item.decisionCount && item.decisionCount !== decisionCount) update(item.querySelector("details"), create());
+    item.decisionCount = decisionCount;
     item.classList.toggle("in-outage", Boolean(state.is_outage));
     fill(item.firstChild, nodes.map(node => lane(node, state)));
     fill(item.querySelector("time"), [element("span", time)]);
@@ -59,7 +76,7 @@ function showEpisodes(episodes, nodes) {
     if (hasTitle)
       episodeItems.push(place(JSON.stringify([rows[0].id, outage, titles]), () => title(outage, titles), "", {...previousRow, marks: {}, times: undefined}));
     for (const row of rows)
-      episodeItems.push(place(`${row.id} ${row.at_ms}`, () => event(row), hasTitle && row !== rows[0] ? `+${row.elapsed}` : clock(row.at_ms), row));
+      episodeItems.push(place(keyOf(row), () => event(row), hasTitle && row !== rows[0] ? `+${row.elapsed}` : clock(row.at_ms), row));
     episodeItems.forEach((item, index) => item.classList.toggle("first", index === 0));
     previousRow = rows.at(-1);
   }
@@ -67,11 +84,12 @@ function showEpisodes(episodes, nodes) {
   [...items.values()].forEach((item, index) => list.children[index] === item || list.insertBefore(item, list.children[index] ?? null));
 }
 
-// Repeated config changes update their row, which stays open and keeps the focus.
+// Repeated config changes and catch-ups update their row, which stays open and keeps the focus.
 function update(details, latest) {
   const [summary, ...rest] = latest.children;
-  details.firstChild.textContent = summary.textContent;
-  fill(details, [summary, ...rest]);
+  details.firstChild.replaceChildren(...summary.childNodes);
+  while (details.children.length > 1) details.lastChild.remove();
+  details.append(...rest);
 }
 
 function listItem(content) {
@@ -95,7 +113,8 @@ function title(outage, titles) {
 }
 
 // A sentence, which expands to show the votes or the changes if the event is in the metadata log.
-function event({at_ms, offset, what, changes, who, request, link, election, epochs, new_leader_count, offline_count}) {
+function event(row) {
+  const {at_ms, offset, what, who, request, link, election, epochs, new_leader_count, offline_count} = row;
   const why = link ? [" ", explanationLink(link, what)] : [];
   if (offset === null) {
     const sentence = element("div", what);
@@ -111,7 +130,7 @@ function event({at_ms, offset, what, changes, who, request, link, election, epoc
   source.append(...why);
   details.append(summary, source);
   if (election) details.append(Object.assign(element("div", undefined, "raft-events"), {epochs}));
-  else details.append(...changes.map(change => element("p", change)));
+  else details.append(changeList(row, "p"));
   // New events must not scroll away the details that the user is reading.
   details.addEventListener("toggle", () => {
     if (!details.open) return;

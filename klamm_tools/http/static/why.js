@@ -1,6 +1,8 @@
 // The dialog that explains how a partition got its leader, ISR and replicas.
 
-import {ask, by, clock, element, open} from "./dom.js";
+import {changeList} from "./changes.js";
+import {open} from "./dialog.js";
+import {ask, by, clock, element} from "./dom.js";
 
 // A link to the documentation page at `path`, which explains the event `what`.
 export function explanationLink(path, what) {
@@ -10,12 +12,13 @@ export function explanationLink(path, what) {
 }
 
 // Describe a decision: when it was made, why, who requested it, and what it changed.
-function described({at_ms, what, changes, who, request, link}) {
+function described(decision) {
+  const {at_ms, what, who, request, link} = decision;
   const made = element("dd");
   made.append(element("span", `${clock(at_ms)} `));
   made.append(what, " ", element("span", [who, request].filter(Boolean).join(", ")));
   if (link) made.append(" ", explanationLink(link, what));
-  for (const change of changes) made.append(element("div", change, "quiet"));
+  made.append(changeList(decision, "div", {internal: true, where: "why-errors"}));
   return made;
 }
 
@@ -27,5 +30,6 @@ export async function showWhy(topic, index) {
     if (decision?.after) why.append(element("div", `after: ${decision.after.what}`, "quiet"));
     return [element("dt", `${field}: ${value}`), why];
   }));
-  open("why", `Latest changes to ${topic}-${index}`, () => {});
+  by("why-time").textContent = `As of ${clock(Date.now())}.`;
+  open("why", `Latest changes to ${topic}-${index}`);
 }

@@ -9,8 +9,8 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
@@ -20,10 +20,6 @@ import httpx
 import pytest
 from fastapi import APIRouter
 from selenium import webdriver
-from selenium.common.exceptions import (
-    ElementNotInteractableException,
-    StaleElementReferenceException,
-)
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
@@ -38,6 +34,7 @@ from tests.deadline import PROCESSES_S
 from tests.loop_in_thread import loop_in_thread
 from tests.process.browser import BROWSER, DRIVER, browser_at
 from tests.process.commands import klamm
+from tests.process.console_page import press, shows, text, until
 
 pytestmark = [
     pytest.mark.process,
@@ -104,34 +101,6 @@ def own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[OwnConsole]
         yield OwnConsole(page, address, directory)
 
 
-def until(condition: Callable[[], object], what: str) -> None:
-    """`deadline.until`, for a page that may have just replaced a button, or not show it yet."""
-
-    def holds() -> object:
-        with suppress(StaleElementReferenceException, ElementNotInteractableException):
-            return condition()
-        return False
-
-    deadline.until(holds, what)
-
-
-def text(page: webdriver.Chrome, name: str) -> str:
-    return str(page.find_element(By.ID, name).text)
-
-
-def press(page: webdriver.Chrome, label: str) -> None:
-    """Press a button with the keyboard."""
-
-    def is_pressed() -> bool:
-        buttons = page.find_elements(By.CSS_SELECTOR, f"[aria-label='{label}']")
-        if buttons:
-            (button,) = buttons
-            button.send_keys(Keys.ENTER)
-        return bool(buttons)
-
-    until(is_pressed, f"the button {label}")
-
-
 def cells(page: webdriver.Chrome, table: str, node: str) -> list[str]:
     """The texts in a node's row of a table, as a screen reader gets them."""
     script = """const row = [...document.querySelectorAll(arguments[0] + " tbody tr")]
@@ -173,11 +142,6 @@ def leader(page: webdriver.Chrome, other_than: str = "") -> str:
 
     until(is_named, "an active controller")
     return name
-
-
-def shows(page: webdriver.Chrome, name: str, pattern: str) -> None:
-    """Wait until the text of the element with this id has a match of a regular expression."""
-    until(lambda: re.search(pattern, text(page, name)), f"{pattern} in {name}")
 
 
 @contextmanager

@@ -79,6 +79,7 @@ def test_a_broker_that_rejoins_several_isrs_takes_one_row() -> None:
     (episode,) = draw(*(told(history, ("Broker:1", "AlterPartition", [join])) for join in joins))
     (row,) = episode["rows"]
     assert (row["what"], len(row["changes"])) == ("broker-4 caught up", 2)
+    assert (row["id"], len(row["offsets"])) == (0, 2)
 
 
 def test_repeated_config_changes_neither_push_out_a_failover_nor_prolong_it() -> None:
