@@ -509,7 +509,11 @@ class Log:
         return self.reader_at(start).read(start, max_bytes, up_to, min_one_batch)
 
     def read_verified(self, start: Offset, max_bytes: int, up_to: Offset | None = None) -> bytes:
-        """Read like `read`, but verify the batches even if they are trusted."""
+        """Read like `read`, but verify the batches even if they are trusted.
+
+        This does not make them trusted. Otherwise the background scan would keep a small log
+        trusted for ever, and its readers would never check it.
+        """
         return self.reader_at(start).read(start, max_bytes, up_to, verify=True)
 
     def slice(

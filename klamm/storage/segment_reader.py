@@ -49,8 +49,7 @@ class SegmentReader:
         *,
         verify: bool = False,
     ) -> bytes:
-        """See `Log.read`. If `verify` is set, batches that were verified before are verified
-        again."""
+        """See `Log.read`, and for `verify`, `Log.read_verified`."""
         with reading(self.segment):
             first, end = self._find(start, max_bytes, up_to, min_one_batch)
             return self._read(first, end, start, verify=verify)
@@ -187,7 +186,7 @@ class SegmentReader:
         if not verify and segment.file.verified.covers(first, end):
             return data
         try:
-            size_bytes = self._verify(first, data, start, batches_max)
+            size_bytes = self._verify(first, data, start, batches_max, trusts=not verify)
         except CorruptLogError as error:
             size_bytes = error.position - first
             if size_bytes == 0 or self._config.on_corruption is OnCorruption.REFUSE:
@@ -195,10 +194,16 @@ class SegmentReader:
         return data[:size_bytes]
 
     def _verify(
-        self, position: int, data: bytes, start: Offset, batches_max: int = sys.maxsize
+        self,
+        position: int,
+        data: bytes,
+        start: Offset,
+        batches_max: int = sys.maxsize,
+        *,
+        trusts: bool = True,
     ) -> int:
         """Verify batches that were read from `position` on, the first of which contains `start`.
-        Returns the size of those that were verified."""
+        Returns the size of those that were verified. With `trusts`, they need no check for now."""
         segment = self.segment
         checksummed = self._config.epochs_checksummed
         verified = verify_batches(
@@ -213,7 +218,7 @@ class SegmentReader:
         end = position + verified.size_bytes
         if verified.damage is not None:
             segment.file.verified.cut(end)  # Others may trust what has just proved damaged.
-        if end > position:
+        if trusts and end > position:
             segment.file.verified.add(position, end)
         if verified.damage is not None:
             segment.indexes.forget_positions()

@@ -79,6 +79,15 @@ def test_old_damage_is_not_served(log: Log, clock: FakeClock, where: int, bytes_
         log.slice(Offset(1), ALL_BYTES, bytes_min=bytes_min)
 
 
+def test_the_background_scan_does_not_keep_a_log_trusted(log: Log, clock: FakeClock) -> None:
+    (whole,) = fill(log, [1])
+    clock.now_ms += TRUST_MS
+    assert log.read_verified(START, ALL_BYTES) == whole
+    flip(log, len(whole) - 2)
+    with pytest.raises(CorruptLogError):
+        log.slice(START, ALL_BYTES)
+
+
 def test_a_reader_at_the_end_causes_no_check(log: Log, clock: FakeClock, trust: Trust) -> None:
     for _ in range(30):
         start = log.end_offset
