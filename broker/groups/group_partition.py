@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar, get_args
+from uuid import UUID
 
 from broker.coordination.coordinated_partition import CoordinatedPartition, Entry, Work
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
@@ -28,6 +29,7 @@ from broker.groups.group_records import CommittedOffset, OffsetKey
 from broker.groups.offset_topics import check_not_older
 from broker.groups.pending_offsets import PendingOffsets, TransactionalOffset, UncommittedChanges
 from broker.groups.share import ShareGroup
+from broker.groups.share_records import SHARE_PARTITION_STATE, partition_of
 from broker.groups.topic_patterns import ALL_TOPICS_VISIBLE, VisibleTopics
 from broker.replica.manager import ReplicaManager
 from broker.replica.markers import read_marker
@@ -115,6 +117,11 @@ class GroupPartition(CoordinatedPartition[Change]):
         """`limits` returns a group's limits under its current configs. `timeout_ms` is as in
         `CoordinatedPartition`."""
         self.groups: dict[str, GroupEntry] = {}
+        self.topic_ids: set[UUID] = set()
+        """Includes each topic in which a group has offsets or delivery state, so that deleting any
+        other topic needs no scan."""
+        self.deleted_topics: dict[UUID, str] = {}
+        """The topics whose offsets are about to be deleted."""
         self._pending = PendingOffsets()
         self._uncommitted = UncommittedChanges()
         self._metadata_offset = LOG_START
@@ -369,6 +376,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         """Commit offsets, and call `on_result` with the error code. If the timeout expires first,
         `on_result` is called with COORDINATOR_NOT_AVAILABLE, and later again with the real code."""
         changes = [(OffsetKey(group_id, *key), value) for key, value in offsets.items()]
+        self.topic_ids.update(value.topic.topic_id for value in offsets.values())
 
         def on_written(code: ErrorCode) -> None:
             self._replay_committed()
@@ -451,6 +459,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             TransactionalOffset(OffsetKey(group_id, *key), value, producer.producer_id)
             for key, value in offsets.items()
         ]
+        self.topic_ids.update(value.topic.topic_id for value in offsets.values())
         records = [group_records.offset_record(change.key, change.value) for change in changes]
         end_offset = self._writer.append(records, producer, verification_guard)
         self._uncommitted.add(group_id, changes, end_offset)
@@ -530,7 +539,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             elif isinstance(change, TransactionalOffset):
                 self.entry(key.group_id)  # Exists even if the transaction is aborted.
                 self._pending.add(*change)
-                self._track_metadata_offset(value)
+                self._track_topic(value)
             else:
                 self._replay_group(key, value)
 
@@ -539,6 +548,8 @@ class GroupPartition(CoordinatedPartition[Change]):
         entry = self.entry(key.group_id, kind)
         if value is not None:
             self._deleted_group_ids.discard(key.group_id)
+            if key.record_type == SHARE_PARTITION_STATE:
+                self.topic_ids.add(partition_of(key.member_id)[0])
             # A running classic group keeps its members when it replays its own record, because they
             # hold its waiting requests. During a load, those members would come from an earlier
             # generation, which may have had other protocols and subscriptions.
@@ -564,12 +575,14 @@ class GroupPartition(CoordinatedPartition[Change]):
     def _replay_offset(self, key: OffsetKey, value: CommittedOffset | None) -> None:
         if value is not None:
             self.entry(key.group_id).offsets[key.topic, key.partition] = value
-            self._track_metadata_offset(value)
+            self._track_topic(value)
         elif key.group_id in self.groups:
             self.groups[key.group_id].offsets.pop((key.topic, key.partition), None)
 
-    def _track_metadata_offset(self, offset: CommittedOffset) -> None:
+    def _track_topic(self, offset: CommittedOffset) -> None:
         self._metadata_offset = max(self._metadata_offset, offset.topic.metadata_offset)
+        if not self.is_loaded:
+            self.topic_ids.add(offset.topic.topic_id)
 
     def _replay_marker(self, marker: Marker) -> None:
         if marker.is_commit:

@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -300,6 +301,28 @@ async def test_offsets_of_a_deleted_topic_go_with_it(one: OneBroker) -> None:
     async with asyncio.timeout(DEADLINE_S):
         while await committed(one) != [(0, -1, ""), (1, -1, "")]:
             await asyncio.sleep(0.001)
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+async def test_only_deleting_a_topic_with_offsets_scans_them(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch, is_reloaded: bool
+) -> None:
+    await commit(one)
+    if is_reloaded:
+        await next_coordinator(one)
+        one.metadata.publishers.append(one.groups)
+    partition = one.groups.partitions.for_key("g")
+    scans = Mock(wraps=partition.stale_partitions)
+    monkeypatch.setattr(partition, "stale_partitions", scans)
+    unread = pb.NewTopic(name="unread", num_partitions=1, replication_factor=1)
+    await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[unread]))
+    for name, count in (("unread", 0), ("t", 1)):
+        topic = pb.TopicReference(name=name)
+        await one.controllers.delete_topics(pb.DeleteTopicsRequest(topics=[topic]))
+        await wait_until(lambda: not partition.deleted_topics)
+        assert scans.call_count == count
+    assert not partition.topic_ids
+    assert not any(entry.offsets for entry in partition.groups.values())
 
 
 async def test_the_topic_for_offsets_has_kafkas_configuration(one: OneBroker) -> None:
