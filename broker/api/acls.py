@@ -234,6 +234,7 @@ APIS = (
         create,
         Rule(on_cluster(ALTER)),
         is_change=True,
+        resource_of=id,  # Results are matched by their position.
         limits=[Limit(ACLS_MAX, "ACLs", ["creations"])],
     ),
     Api(
@@ -241,6 +242,7 @@ APIS = (
         delete,
         Rule(on_cluster(ALTER)),
         is_change=True,
+        resource_of=id,  # Results are matched by their position.
         limits=[Limit(ACLS_MAX, "filters", ["filters"])],
         has_large_responses=True,
     ),

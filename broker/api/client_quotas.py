@@ -197,6 +197,9 @@ APIS = (
         alter,
         Rule(on_cluster(ALTER_CONFIGS)),
         is_change=True,
+        resource_of=lambda entry: frozenset(
+            (part.entity_type, part.entity_name) for part in entry.entity
+        ),
         limits=[
             Limit(RESOURCES_MAX, "entities", ["entries"]),
             Limit(PARTS_MAX, "parts of entities and quotas", ["entries.entity", "entries.ops"]),

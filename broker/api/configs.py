@@ -9,10 +9,11 @@ this process, and are not persisted.
 """
 
 from collections.abc import Mapping
+from operator import attrgetter
 
 from broker.api import config_entries, loggers
 from broker.api.changes import forward_change, request_id
-from broker.api.config_entries import Entries
+from broker.api.config_entries import Entries, SharedEntries
 from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import (
     ALTER_CONFIGS,
@@ -137,6 +138,7 @@ async def describe(
     """Return the configs of topics, groups and this broker. The handler yields between resources,
     because describing this broker takes several milliseconds."""
     results = []
+    shared: SharedEntries = {}
     distinct = {
         (resource.resource_type, resource.resource_name): resource for resource in request.resources
     }
@@ -148,7 +150,7 @@ async def describe(
         if resource.configuration_keys is not None:
             resource.configuration_keys = list(dict.fromkeys(resource.configuration_keys))
         try:
-            result.configs = _describe_resource(services, resource)
+            result.configs = _describe_resource(services, resource, shared)
         except ApiError as error:
             result.error_code = error.code
             result.error_message = error.message
@@ -188,7 +190,9 @@ def list_resources(
     )
 
 
-def _describe_resource(services: BrokerServices, resource: DescribeConfigsResource) -> Entries:
+def _describe_resource(
+    services: BrokerServices, resource: DescribeConfigsResource, shared: SharedEntries
+) -> Entries:
     name = resource.resource_name
     keys = resource.configuration_keys or None
     match resource.resource_type:
@@ -201,7 +205,9 @@ def _describe_resource(services: BrokerServices, resource: DescribeConfigsResour
                 )
             overrides = services.image.config(ResourceType.TOPIC, name)
             default_min_insync = replication.topic_min_insync(None, topic.partitions)
-            return config_entries.describe_topic(services, overrides, default_min_insync, keys)
+            return config_entries.describe_topic(
+                services, overrides, default_min_insync, keys, shared
+            )
         case ResourceType.GROUP:
             _check_not_empty(name, "Group name")
             return config_entries.describe_group(services, name, keys)
@@ -345,6 +351,7 @@ def _add_resource(
         )
 
 
+_RESOURCE = attrgetter("resource_type", "resource_name")
 _RESOURCES = Limit(RESOURCES_MAX, "resources", ["resources"])
 _ALTER_LIMITS = (_RESOURCES, Limit(TOTAL_CONFIGS_MAX, "configs", ["resources.configs"]))
 _MAY_ALTER = Rule(element_checks={"resources": on_config(ALTER_CONFIGS)})
@@ -354,11 +361,26 @@ APIS = (
         ApiKey.DESCRIBE_CONFIGS,
         describe,
         Rule(element_checks={"resources": on_config(DESCRIBE_CONFIGS)}),
+        resource_of=_RESOURCE,
         limits=[_RESOURCES],
         has_large_responses=True,
     ),
-    Api(ApiKey.ALTER_CONFIGS, replace, _MAY_ALTER, is_change=True, limits=_ALTER_LIMITS),
-    Api(ApiKey.INCREMENTAL_ALTER_CONFIGS, alter, _MAY_ALTER, is_change=True, limits=_ALTER_LIMITS),
+    Api(
+        ApiKey.ALTER_CONFIGS,
+        replace,
+        _MAY_ALTER,
+        is_change=True,
+        resource_of=_RESOURCE,
+        limits=_ALTER_LIMITS,
+    ),
+    Api(
+        ApiKey.INCREMENTAL_ALTER_CONFIGS,
+        alter,
+        _MAY_ALTER,
+        is_change=True,
+        resource_of=_RESOURCE,
+        limits=_ALTER_LIMITS,
+    ),
     Api(
         ApiKey.LIST_CONFIG_RESOURCES,
         in_thread(list_resources),

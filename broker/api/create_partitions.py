@@ -61,6 +61,7 @@ APIS = (
         handle,
         Rule(element_checks={"topics": on_topic(ALTER)}),
         is_change=True,
+        resource_of=lambda topic: topic.name,
         limits=NEW_PARTITIONS_LIMITS,
     ),
 )

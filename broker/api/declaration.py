@@ -5,7 +5,7 @@
 The required permissions follow Kafka's KafkaApis and AuthHelper.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum
 from typing import Any
@@ -155,6 +155,9 @@ class Api:
     """Whether each element of a request is answered independently. If so, a large request is
     handled in pieces, so that other clients do not have to wait. An API that is not divisible must
     have `limits`, wait for `TimeSlices` in its handler, or be very cheap per element."""
+    resource_of: Callable[[Any], Hashable] | None = None
+    """For an API about topics, configs or the like: what an element is about. A request that is too
+    large for one call to the controller is then handled in pieces; see `split_by_resource`."""
     costly_array: str | None = None
     """For a divisible API: the outermost array, if the work per element grows with the stored
     state, such as the size of a group. Each of its elements is then handled as a separate piece."""
@@ -168,7 +171,7 @@ class Api:
     """Whether even a small request can have a large response, which is then encoded in a thread."""
 
     def check_limits(self, request: object) -> None:
-        """Check a request, or a piece of it if the API is divisible.
+        """Check a request, or a piece of it if it is handled in pieces.
 
         Raises:
             ApiError: It exceeds one of the `limits`.

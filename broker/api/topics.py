@@ -88,9 +88,10 @@ async def create(
         return await services.controllers.create_topics(controller_request, timeout_ms)
 
     response = await forward_change(services, request.timeout_ms, send)
+    shared: config_entries.SharedEntries = {}
     for result in response.results:
         await services.long_work.time_slices.wait()
-        results[result.name] = _created_result(services, context, result)
+        results[result.name] = _created_result(services, context, result, shared)
     return CreateTopicsResponse(
         throttle_time_ms=response.throttle_time_ms, topics=list(results.values())
     )
@@ -132,7 +133,10 @@ def _new_topic(topic: CreatableTopic) -> pb.NewTopic:
 
 
 def _created_result(
-    services: BrokerServices, context: RequestContext, result: pb.CreateTopicResult
+    services: BrokerServices,
+    context: RequestContext,
+    result: pb.CreateTopicResult,
+    shared: config_entries.SharedEntries,
 ) -> CreatableTopicResult:
     """Convert the controller's result for one topic to Kafka's."""
     if result.error_code != pb.ERROR_CODE_NONE:
@@ -160,6 +164,8 @@ def _created_result(
                 services,
                 dict(result.configs or stored_configs),
                 replication.default_min_insync(result.replication_factor),
+                None,
+                shared,
             )
         ]
     return created
@@ -268,6 +274,7 @@ APIS = (
         create,
         Rule(element_checks={"topics": _may_create}, hide=_hide_configs),
         is_change=True,
+        resource_of=lambda topic: topic_names.collision_key(topic.name),
         limits=[*NEW_PARTITIONS_LIMITS, Limit(TOTAL_CONFIGS_MAX, "configs", ["topics.configs"])],
         has_large_responses=True,
     ),
@@ -276,6 +283,9 @@ APIS = (
         delete,
         Rule(element_checks={"topics": _may_delete, "topic_names": _may_delete_named}),
         is_change=True,
+        resource_of=lambda topic: (
+            topic if isinstance(topic, str) else topic.name or topic.topic_id.bytes
+        ),
         limits=[Limit(TOPICS_MAX, "topics", ["topics", "topic_names"])],
     ),
 )

@@ -38,7 +38,9 @@ from klamm.faults.fault import (
     LOG_OUTCOMES,
     OBSERVER,
     PRODUCTION_LOG,
+    REQUEST_LATE,
     REQUEST_LOST,
+    RESPONSE_LATE,
     RESPONSE_LOST,
     Fault,
 )
@@ -223,7 +225,7 @@ class _FaultyApi:
         whole_request = request
         for number, fault in self._request_faults.items():
             affected_part, rest = self._split_by_fault(services, context, request, fault)
-            if affected_part is None:
+            if affected_part is None or _has_delayed(context, number, fault):
                 continue
             partitions = self._affected_partitions(services, context, affected_part, fault)
             if not await self._should_inject(number, partitions, _group_id(request)):
@@ -289,6 +291,7 @@ class _FaultyApi:
             for number, fault in self._response_faults.items()
             if (affected_part := self._split_by_fault(services, context, request, fault)[0])
             is not None
+            and not _has_delayed(context, number, fault)
         }
 
     async def _delay_error(self, group: str, faults: ResponseFaults) -> None:
@@ -384,6 +387,17 @@ class _FaultyApi:
 
     def _connection_fault(self, fault: Fault) -> ConnectionFault:
         return ConnectionFault("fault", self._api.key.title, f"a test injected {fault}")
+
+
+def _has_delayed(context: RequestContext, number: int, fault: Fault) -> bool:
+    """Whether this fault has delayed an earlier piece of the request. The delays of hundreds of
+    pieces must not add up."""
+    numbers = context.connection.delaying_faults
+    if numbers is None or fault.then not in (REQUEST_LATE, RESPONSE_LATE):
+        return False
+    has_delayed = number in numbers
+    numbers.add(number)
+    return has_delayed
 
 
 def _keep_from_being_overtaken(

@@ -5,11 +5,13 @@ ListOffsets  topics[].partitions[]  ─▶ requests with up to PIECE_ELEMENTS_MA
                                     ─▶ one response: topics[].partitions[]
 """
 
-from collections.abc import Iterator
-from dataclasses import fields, replace
+from collections.abc import Callable, Hashable, Iterator
+from dataclasses import fields, is_dataclass, replace
 from typing import Any
 
 from broker import collisions
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.request_limits import CLIENT_RESOURCES_MAX
 from klamm.protocol.results import Results
 
 PIECE_ELEMENTS_MAX = 1_000
@@ -18,6 +20,10 @@ PIECE_BYTES_MAX = 128_000
 """A request larger than this, other than Produce, counts as long even if it has few elements. It is
 also the most characters of group ids and transactional ids in one piece, because finding a
 coordinator takes time per character."""
+
+PIECE_DETAILS_MAX = 5_000
+"""Configs, assignments and the like in one piece of `split_by_resource`. With them, a piece stays
+below the 10,000 records that the controller writes at once."""
 
 _KEY_FIELDS = ("group_id", "name", "topic_name", "topic_id")
 """The fields that say which group or topic an element is about."""
@@ -42,6 +48,49 @@ def split_request(results: Results, request: Any, one_by_one: bool = False) -> I
     )
     for part in parts:
         yield from _split_message(replace(request, **{results.elements: part}), results)
+
+
+def split_by_resource(
+    results: Results, request: Any, resource_of: Callable[[Any], Hashable]
+) -> list[Any]:
+    """Split a request into at least one piece. All elements about the same resource get into one
+    piece, where the controller sees that they conflict.
+
+    Raises:
+        ApiError: There are more than CLIENT_RESOURCES_MAX elements.
+    """
+    elements = getattr(request, results.elements) or ()
+    if len(elements) > CLIENT_RESOURCES_MAX:
+        label = results.elements.replace("_", " ")
+        why = f"at most {CLIENT_RESOURCES_MAX} {label} are allowed, got {len(elements)}"
+        raise ApiError(ErrorCode.INVALID_REQUEST, why)
+    if len(elements) <= PIECE_ELEMENTS_MAX and _details(elements) <= PIECE_DETAILS_MAX:
+        return [request]
+    by_resource: dict[Hashable, list[Any]] = {}
+    for element in elements:
+        by_resource.setdefault(resource_of(element), []).append(element)
+    parts: list[list[Any]] = [[]]
+    details = 0
+    for related in by_resource.values():
+        more = _details(related)
+        has_room = len(parts[-1]) + len(related) <= PIECE_ELEMENTS_MAX
+        if parts[-1] and not (has_room and details + more <= PIECE_DETAILS_MAX):
+            parts.append([])
+            details = 0
+        parts[-1] += related
+        details += more
+    return [replace(request, **{results.elements: part}) for part in parts]
+
+
+def _details(elements: Any) -> int:
+    """The length of the arrays in these elements."""
+    values = (
+        getattr(element, field.name)
+        for element in elements
+        if is_dataclass(element)
+        for field in fields(element)
+    )
+    return sum(len(value) for value in values if isinstance(value, list))
 
 
 def without_repetitions(results: Results, message: Any) -> Any:
@@ -81,6 +130,8 @@ def join_results(results: Results, response: Any, next_response: Any) -> None:
     ):
         join_results(inner, entries[-1], new_entries.pop(0))
     entries.extend(new_entries)
+    if throttle_ms := getattr(next_response, "throttle_time_ms", 0):
+        response.throttle_time_ms = max(response.throttle_time_ms, throttle_ms)
 
 
 def _identity(element: Any) -> object:

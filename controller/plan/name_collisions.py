@@ -6,14 +6,10 @@ and updated with the same deltas.
 
 from klamm.common.persistent_map import Map
 from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.topic_names import collision_key
 
 Collisions = Map[str, str]
 """Topic names by collision key. Only names that contain '.' or '_' are included."""
-
-
-def collision_key(name: str) -> str:
-    """A key that is equal for names that differ only in '.' and '_'."""
-    return name.replace(".", "_")
 
 
 def update(collisions: Collisions, delta: MetadataDelta) -> Collisions:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from uuid import UUID
 
-from controller.plan import conditions, name_collisions, placement
+from controller.plan import conditions, placement
 from controller.plan.decision import Charge, Decision, RandRange, no_quota
 from controller.plan.partition_leaders import active_brokers
 from controller.plan.placement import UsableBroker
@@ -142,7 +142,7 @@ def create(
         except ApiError as error:
             results.append(CreateResult(name=topic.name, error=error.code, message=error.message))
             continue
-        new_names[name_collisions.collision_key(topic.name)] = topic.name
+        new_names[topic_names.collision_key(topic.name)] = topic.name
         topic_id = TopicId(new_id())
         records += _records(active, topic, topic_id, replicas)
         results.append(_create_result(topic, topic_id, replicas))
@@ -202,7 +202,7 @@ def _check_name(view: View, name: str, new_names: Mapping[str, str]) -> None:
         raise ApiError(ErrorCode.INVALID_TOPIC_EXCEPTION, why)
     if name in view.image.topics.by_name:
         raise ApiError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
-    key = name_collisions.collision_key(name)
+    key = topic_names.collision_key(name)
     other = view.collisions.get(key) or new_names.get(key)
     if other is not None:
         raise ApiError(

@@ -35,3 +35,7 @@ CALLER_CHARACTERS_MAX = 1_024
 
 SECRET_BYTES_MAX = 1_024
 """The size of the salt, and of each key, of a SCRAM credential."""
+
+CLIENT_RESOURCES_MAX = 20_000
+"""Topics, resources, ACLs or quota entities in one request from a Kafka client. Its broker divides
+them among several calls to the controller."""

@@ -25,3 +25,8 @@ def violation(name: str) -> str | None:
             "and '-'"
         )
     return None
+
+
+def collision_key(name: str) -> str:
+    """A key that is equal for names that differ only in '.' and '_'."""
+    return name.replace(".", "_")

@@ -15,6 +15,7 @@ import pytest
 from broker.api.served import APIS
 from klamm.common import event_loop
 from klamm.common.errors import ErrorCode
+from klamm.common.request_limits import CLIENT_RESOURCES_MAX
 from klamm.protocol.api import ApiKey
 from klamm.protocol.results import error_finder
 from tests.costs import quick_collections
@@ -117,7 +118,7 @@ async def test_a_request_above_a_limit_is_rejected_before_its_rows_are_authorize
         client = await RawClient.connect(broker.listeners.ports["PLAINTEXT"])
         for count, code in (
             (1_000, ErrorCode.TOPIC_AUTHORIZATION_FAILED),
-            (1_001, ErrorCode.INVALID_REQUEST),
+            (CLIENT_RESOURCES_MAX + 1, ErrorCode.INVALID_REQUEST),
         ):
             rows = [{"resource_type": 2, "resource_name": f"t{number}"} for number in range(count)]
             response = await client.ask(key, 4, message(key, {"resources": rows}))

@@ -110,12 +110,6 @@ async def test_invalid_topics_do_not_affect_valid_ones(one: OneBroker) -> None:
     assert list(one.metadata.image.topics.by_name) == ["good"]
 
 
-async def test_too_many_topics_are_refused_by_the_broker(one: OneBroker) -> None:
-    response = await ask(one, CREATE, creation(*(topic(f"t{number}") for number in range(1_001))))
-    assert {row.error_code for row in response.topics} == {ErrorCode.INVALID_REQUEST}
-    assert not one.controllers.asked
-
-
 async def test_validate_only_creates_no_topic(one: OneBroker) -> None:
     (row,) = (await ask(one, CREATE, creation(topic("orders"), validate_only=True))).topics
     assert row.error_code == 0

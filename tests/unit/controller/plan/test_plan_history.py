@@ -11,7 +11,6 @@ from controller.plan import (
     brokers,
     failover,
     isr,
-    name_collisions,
     partition_leaders,
     reassignment,
     topics,
@@ -21,6 +20,7 @@ from controller.plan.reassignment import Reassignment
 from controller.plan.topics import Defaults, NewTopic
 from controller.plan.view import View
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.metadata import topic_names
 from klamm.metadata.delta import MetadataDelta
 from klamm.metadata.records import MetadataRecord, PartitionChangeRecord
 from tests.sim.driver.failovers import small_parts
@@ -111,7 +111,7 @@ def check(view: View) -> None:
             assert partition.leader == NO_NODE or partition.leader in partition.isr
             assert partition.leader == NO_NODE or view.image.brokers[partition.leader].active
     marked = [name for name in view.image.topics.by_name if "." in name or "_" in name]
-    assert dict(view.collisions) == {name_collisions.collision_key(name): name for name in marked}
+    assert dict(view.collisions) == {topic_names.collision_key(name): name for name in marked}
     assert len(view.collisions) == len(marked), "two topic names collide"
 
 
