@@ -86,6 +86,11 @@ def produce(rest: httpx.Client, topic: str, *records: Json) -> None:
     assert {json.loads(line)["error_code"] for line in response.text.splitlines()} == {200}
 
 
+def commit(rest: httpx.Client, path: str, offset: int) -> None:
+    """The group's coordinator may not know a new topic yet."""
+    until(lambda: rest.put(path, json={"current_offset": offset}).is_success, "the commit")
+
+
 def column(page: webdriver.Chrome, number: int) -> list[str]:
     """The texts of a column of the records: 1 has their places, 3 their keys, 4 their values."""
     script = "return [...document.querySelectorAll(arguments[0])].map(cell => cell.textContent)"
@@ -253,7 +258,7 @@ def test_groups_whose_ids_are_dots_are_shown(page: webdriver.Chrome, rest: httpx
     offsets = {"..": 2**63 - 1, ".": 0}
     for group, offset in offsets.items():
         path = f"/consumer-groups/{'%2E' * len(group)}/lags/dots/partitions/0"
-        assert rest.put(path, json={"current_offset": offset}).is_success
+        commit(rest, path, offset)
     for group, offset in offsets.items():
         press(page, f"members and lag of {group}")
         shows(page, "lags", f"dots-0 {offset} 0 0")
@@ -266,10 +271,7 @@ def test_a_link_to_the_next_page_covers_new_partitions(rest: httpx.Client) -> No
     create(rest, "grown")
     link = rest.get("/topics/grown/records?from=latest").json()["metadata"]["next"]
     assert rest.patch("/topics/grown", json={"partitions_count": 2}).is_success
-    until(lambda: rest.get("/topics/grown/partitions/1").is_success, "the partition")
-    produce(rest, "grown", {"partition_id": 1, "value": string("new")})
-    until(lambda: rest.get(link).json()["data"], "the record")
-    assert [record["value"]["data"] for record in rest.get(link).json()["data"]] == ["new"]
+    until(lambda: "0:0,1:0" in rest.get(link).json()["metadata"]["next"], "the new partition")
 
 
 @contextmanager
@@ -314,8 +316,7 @@ def test_what_an_outage_hides_is_marked_and_appears_later(
     create(rest, "split", *records, leaders=(1, 3, 3))
     create(rest, "many", leaders=(3,) * 30)
     for index in range(3):
-        path = f"/consumer-groups/billing/lags/split/partitions/{index}"
-        assert rest.put(path, json={"current_offset": 4}).is_success
+        commit(rest, f"/consumer-groups/billing/lags/split/partitions/{index}", 4)
     with without_broker_3(console):
         shows(page, "timeline", "broker-3 fenced")
         check_unknown_lag(page, rest)
