@@ -48,7 +48,7 @@ def describe(
     is_current = leader is not None and report is not None and failure is None
     # An election ends before a request fails, so a short one needs no explanation.
     is_outage = failure is not None and leader is None
-    notes = _outage_notes(quorum) if is_outage else wording.notes(quorum)
+    notes = _outage_notes(quorum) if is_outage else health_wording.controller_notes(quorum)
     broker_notes = health_wording.cluster_notes(cluster, quorum) if is_current else []
     if is_outage:
         broker_notes = [BROKERS_UNKNOWN]

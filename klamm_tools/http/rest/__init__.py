@@ -10,6 +10,7 @@
     share_groups   share groups                      │
     records        reads and produces records        │
     version_2      the v2 API for producing records  ╯
+    exact_json     JSON whose numbers are not rounded
 
 Klamm adds its own routes to read records, delete consumer groups, change their offsets, and report
 share group lag. It also accepts `-` in place of the cluster id. Schemas and ACLs are not supported.

@@ -23,6 +23,7 @@ from klamm_tools.admin_client.offsets import Timestamp
 from klamm_tools.admin_client.producer_consumer import POLL_S, Producer, client_config, failure
 from klamm_tools.admin_client.records import Positions, StoredRecord
 from klamm_tools.admin_client.same_cluster import Brokers
+from klamm_tools.http.rest import exact_json
 from klamm_tools.http.rest.cluster import (
     CLUSTER_PATH,
     TIMEOUT_S,
@@ -204,12 +205,11 @@ def _parse_json_values(text: str) -> list[object]:
     Raises:
         ValueError: The text is empty, or is not a sequence of JSON values.
     """
-    decoder = json.JSONDecoder()
     values = []
     end = 0
     try:
         while start := _NON_WHITESPACE.search(text, end):
-            value, end = decoder.raw_decode(text, start.start())
+            value, end = exact_json.DECODER.raw_decode(text, start.start())
             values.append(value)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
@@ -250,6 +250,7 @@ class _RecordSender:
         self._producer = producer
         self._topic = topic
         self._results: dict[int, Result] = {}
+        self._has_refreshed = False
 
     def send(self, records: Sequence[object]) -> list[Result]:
         """Produce records, and wait for the responses. Returns a result for each."""
@@ -278,7 +279,8 @@ class _RecordSender:
             ValueError: The key or the value does not match its declared type.
             KafkaException: librdkafka refuses the record.
         """
-        self._producer.send(
+        send = partial(
+            self._producer.send,
             self._topic,
             record.partition_id,
             value=encode(record.value),
@@ -287,6 +289,15 @@ class _RecordSender:
             timestamp=round(record.timestamp.timestamp() * 1_000) if record.timestamp else 0,
             headers=[(header.name, _from_base64(header.value)) for header in record.headers],
         )
+        try:
+            send()
+        except KafkaException as error:
+            if self._has_refreshed or error.args[0].code() != KafkaError._UNKNOWN_PARTITION:  # noqa: SLF001
+                raise
+            # The producer may have last heard of the topic before the partition was added.
+            self._has_refreshed = True
+            self._producer.list_topics(self._topic, TIMEOUT_S)
+            send()
 
     def _on_delivery(
         self, index: int, record: NewRecord, error: KafkaError | None, message: Message
@@ -308,7 +319,7 @@ def encode(data: Data | None) -> bytes | None:
     if data is None or data.data is None:
         return None
     if data.type == "JSON":
-        return json.dumps(data.data, separators=(",", ":"), ensure_ascii=False).encode()
+        return exact_json.dumps(data.data).encode()
     if not isinstance(data.data, str):
         raise ValueError(f"data of type {data.type} must be a string, got {data.data!r}")
     return data.data.encode() if data.type == "STRING" else _from_base64(data.data)

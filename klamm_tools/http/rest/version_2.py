@@ -6,7 +6,6 @@ The content type says whether keys and values are JSON, or bytes in base64.
 """
 
 import asyncio
-import json
 from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter, HTTPException, Request
@@ -15,7 +14,7 @@ from pydantic import Field, ValidationError
 
 from klamm.common.errors import ApiError, ErrorCode, IndefiniteError, UnreachableError
 from klamm_tools.admin_client import topics
-from klamm_tools.http.rest import records
+from klamm_tools.http.rest import exact_json, records
 from klamm_tools.http.rest.cluster import (
     Body,
     Cluster,
@@ -111,7 +110,7 @@ async def _read(request: Request, partition: int | None) -> list[NewRecord]:
         allowed = " or ".join(list(_FORMATS)[:2])
         raise HTTPException(415, f"the content type must be {allowed}; schemas are not supported")
     try:
-        body = Records.model_validate(json.loads(await records.read_body(request)))
+        body = Records.model_validate(exact_json.DECODER.decode(await records.read_body(request)))
         new_records = [
             NewRecord(
                 partition_id=record.partition if partition is None else partition,

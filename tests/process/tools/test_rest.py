@@ -197,6 +197,22 @@ def test_every_kind_of_data_comes_back(rest: httpx.Client) -> None:
     assert cut["value"] == {"type": "STRING", "data": '{"', "cut": True}
 
 
+def test_numbers_are_stored_as_they_were_sent(rest: httpx.Client) -> None:
+    create(rest, "exact")
+    data = '{"price":19.90,"ids":[9007199254740993,0.12345678901234567890,1E+999],"ü":null}'
+    rest.post("/topics/exact/records", content=f'{{"value": {{"type": "JSON", "data": {data}}}}}')
+    (row,) = rest.get("/topics/exact/records").json()["data"]
+    assert row["value"]["data"] == data
+
+
+def test_a_new_partition_takes_records_at_once(rest: httpx.Client) -> None:
+    create(rest, "growing")
+    for partition in (0, 7):
+        record = {"partition_id": partition, "value": {"type": "STRING", "data": "a"}}
+        assert rest.post("/topics/growing/records", json=record).json()["error_code"] == 200
+        rest.patch("/topics/growing", json={"partitions_count": 8})
+
+
 def test_a_wrong_record_gets_an_error_and_others_are_stored(rest: httpx.Client) -> None:
     create(rest, "wrong")
     value = {"type": "STRING", "data": "a"}
