@@ -26,6 +26,7 @@ from klamm.common.errors import (
     WrongClusterError,
 )
 from klamm.common.identity import ANY_CLUSTER, Identity
+from klamm.common.text_files import read_text
 from klamm.config.client import client_security
 from klamm.config.listeners import parse_address
 from klamm.controller_client.client import ControllerClient
@@ -86,5 +87,5 @@ def connect(
         parse_address(address)
     tls = None
     if command_config is not None:
-        tls = client_security(str(command_config), Path(command_config).read_text()).tls
+        tls = client_security(str(command_config), read_text(command_config)).tls
     return ControllerClient(addresses, transport=Transport(tls), expected=cluster)

@@ -10,6 +10,7 @@ not_ready        the reasons that /readyz gives when a node is not ready
 formatting       formats lists of names for messages
 interrupts       keeps a command from losing Ctrl-C
 private_files    creates files that only their owner can read
+text_files       reads users' text files, however they were saved
 time_slices      lets long-running work share the event loop
 event_loop       measures how long the event loop is blocked
 gc_tuning        tunes garbage collection

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from klamm.common import text_files
 from klamm.common.errors import StartError
 from klamm.config import combined_mode, node
 from klamm.config.broker import BrokerConfig
@@ -18,7 +19,6 @@ from klamm.config.controller import ControllerConfig
 from klamm.config.settings import Problems, Settings, resolve
 from klamm.config.sources import ConfigEntry, from_environment, from_file, from_overrides
 
-CONFIG_FILE_BYTES_MAX = 1_048_576
 CLUSTER_ID = "cluster.id"
 META_PROPERTIES = combined_mode.META_PROPERTIES
 
@@ -145,15 +145,6 @@ def read_text(path: Path) -> str:
         StartError: It cannot be read, or is too long.
     """
     try:
-        data = path.read_bytes()
+        return text_files.read_text(path)
     except OSError as error:
         raise StartError(f"Cannot read the configuration file {path}: {error.strerror}.") from error
-    if len(data) > CONFIG_FILE_BYTES_MAX:
-        raise StartError(
-            f"The configuration file {path} is {len(data):,} bytes; the limit is "
-            f"{CONFIG_FILE_BYTES_MAX:,}."
-        )
-    try:
-        return data.decode("utf-8-sig")  # Files from Windows may begin with a byte-order mark.
-    except UnicodeDecodeError:
-        return data.decode("latin-1")  # As Java does.

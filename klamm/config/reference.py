@@ -20,7 +20,7 @@ Klamm uses the same key names and types as Kafka, and the same defaults except f
 
 A node reads these sources; later ones override earlier ones:
 
-1. the `.properties` file on its command line,
+1. the [`.properties` file](command-line.md#files-and-pipes) on its command line,
 2. environment variables: `KAFKA_` and the key in capitals, with `_` for `.`, `__` for `_`, and
    `___` for `-`. `KAFKA_CFG_…` and `CLUSTER_ID` also work,
 3. `--override KEY=VALUE`.

@@ -10,10 +10,10 @@ import math
 import ssl
 import time
 from collections.abc import Sequence
-from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from klamm.common import text_files
 from klamm.common.errors import StartError
 from klamm.config.security import TlsConfig
 from klamm.security import jks
@@ -369,15 +369,15 @@ def _is_pem(data: bytes) -> bool:
 
 
 def _read(config: TlsConfig, store: str, name: str) -> bytes:
+    """The content of a store: PEM in ASCII, however it was saved, or else the bytes as they are."""
     try:
-        with Path(name).open("rb") as file:
-            data = file.read(FILE_BYTES_MAX + 1)
+        data = text_files.read_bytes(name, FILE_BYTES_MAX)
     except OSError as error:
         where = f"ssl.{store}.location={name} of {config.listener}"
         raise StartError(f"{where}: {error.strerror}.") from error
-    if len(data) > FILE_BYTES_MAX:
-        raise ValueError(f"it is larger than {FILE_BYTES_MAX} bytes")
-    return data
+    # PEM is ASCII, but the comments around it need not be.
+    pem = text_files.decode(data).encode("ascii", errors="ignore")
+    return pem if _is_pem(pem) else data
 
 
 def _set_versions(context: ssl.SSLContext, config: TlsConfig) -> None:

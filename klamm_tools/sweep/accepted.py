@@ -8,6 +8,8 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from klamm.common.text_files import read_text
+
 FILE = "klamm-accepted.txt"
 """The default name, in pytest's root directory or in the working directory of `klamm sweep`."""
 
@@ -42,19 +44,13 @@ def read_accepted(explicit_path: Path | None, directory: Path) -> list[Accepted]
     path = explicit_path or directory / FILE
     findings = []
     try:
-        with path.open("rb") as file:
-            data = file.read(BYTES_MAX + 1)
+        text = read_text(path, BYTES_MAX)
     except OSError as error:
         if explicit_path is None and isinstance(error, FileNotFoundError):
             return []
         raise ValueError(f"{path}: {error.strerror}") from None
-    if len(data) > BYTES_MAX:
-        raise ValueError(f"{path}: must be at most {BYTES_MAX:,} bytes")
-    for number, raw in enumerate(data.splitlines(), start=1):
-        try:
-            line = raw.decode("utf-8-sig").strip()
-        except UnicodeDecodeError:
-            raise ValueError(f"{path}, line {number}: not valid UTF-8") from None
+    for number, raw in enumerate(re.split(r"\r\n|\r|\n", text), start=1):
+        line = raw.strip()
         if line and not line.startswith("#"):
             parts = re.fullmatch(rf"(.+) \| ({'|'.join(HARMS)}) \| (.+)", line)
             if parts is None:

@@ -31,6 +31,7 @@ from klamm import run_node
 from klamm_tools.local_cluster.processes.environment import helper_environment
 
 COMMON = (
+    "bs4.dammit",
     "klamm.node",
     "klamm.controller_client.client",
     "klamm.metadata.loader",

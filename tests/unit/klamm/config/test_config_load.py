@@ -217,7 +217,7 @@ def test_unreadable_files_are_reported(tmp_path: Path) -> None:
     with pytest.raises(StartError, match="Is a directory"):
         load_broker(Arguments(tmp_path), {})
     (tmp_path / "large").write_bytes(b"#" * 1_048_577)
-    with pytest.raises(StartError, match="the limit is 1,048,576"):
+    with pytest.raises(StartError, match="larger than 1,048,576 bytes"):
         load_broker(Arguments(tmp_path / "large"), {})
 
 
