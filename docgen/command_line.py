@@ -52,7 +52,22 @@ If several local clusters are running, no command guesses which one you mean: ea
 
 `--command-config FILE` gives the client configuration for a [secure](../how-to/secure-a-cluster.md)
 cluster, as for Kafka's tools. It is not needed for local clusters started with `klamm up --secure`.
-`--timeout SECONDS` sets the timeout. `--output json` (`-o json`) prints JSON instead of a table.
+`--timeout SECONDS` sets the timeout. Without it, a large change to topics gets the default for each
+part of its work. `--output json` (`-o json`) prints JSON instead of a table.
+
+## Files and pipes
+
+Nodes, commands and `klamm.client` read properties, JSON, CSV, JAAS and PEM files in the same way. A
+byte-order mark selects UTF-8 or UTF-16. Without one, valid UTF-8 is UTF-8, and anything else is
+Latin-1. A file with settings may have up to 1 MiB, and one with partitions, offsets or payloads
+100 MiB.
+
+Lines that are piped into a producer stay bytes. A UTF-8 mark at the very start is not stored, and a
+UTF-16 mark is refused. A line may have up to 1,000,000 bytes for `klamm produce`, and 100 MiB for
+`kafka-console-producer`.
+
+Consumers write the exact bytes of records to a pipe or a file. On a terminal, they show control
+characters other than line breaks and tabs as escapes. Names are always escaped.
 
 ## Exit status
 

@@ -22,10 +22,15 @@ lists all of them, beginning with the one that runs. To run Kafka's own, give it
 Klamm's commands work with Klamm and with Apache Kafka. Options, output and exit status are those
 of version {KAFKA_VERSION}, except that
 
-- there are no stack traces and no log lines,
+- there are no stack traces, and log lines are only for warnings and the causes of errors,
 - after a usage error, they refer to `--help` instead of printing all options,
 - if a change was sent and its outcome is unknown, they say that it may have happened, and exit
   with 1,
+- if they time out, or stop with work left, they say what they have done, and exit with 1,
+- for `kafka-topics --delete` and `--alter`, a legal topic name means only that topic, so
+  `orders.eu` does not match `orders-eu`. Real patterns, such as `orders.*`, skip internal topics,
+- they write control characters in names as escapes, such as `\\n`. Records are escaped only on a
+  terminal, where line breaks and tabs stay,
 - they warn about options and arguments that have no effect, which Kafka's ignore silently,
 - if `--describe --all-groups` gets an error for one group, they print it and describe the others,
 - they cannot load Java classes, such as custom formatters and serializers,
@@ -36,6 +41,12 @@ of version {KAFKA_VERSION}, except that
 `--bootstrap-server HOST:PORT,…` selects the cluster; `:9092` stands for `localhost:9092`.
 `--command-config FILE` gives the client configuration, for example for a
 [secure](../how-to/secure-a-cluster.md) cluster.
+
+Large work is done in parts, with progress on a terminal. The timeout, which is 60 s or
+`default.api.timeout.ms`, restarts after each part. The group commands allow 30 s for each part, or
+their `--timeout` for the whole command.
+
+[Files](command-line.md#files-and-pipes) are read as by `klamm`.
 
 The commands that produce and consume use librdkafka. They take the properties of Kafka's Java
 clients, with the same defaults, and warn about those that librdkafka lacks. The differences are:

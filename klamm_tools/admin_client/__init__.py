@@ -7,6 +7,7 @@ kafka_client    requests to any broker, to a leader, to a coordinator
       │
 error_descriptions    Kafka's descriptions of error codes, from error_codes.tsv
 
+job           divides large work into parts, each of which restarts the timeout
 producer_consumer    Klamm's producer and consumer, with confluent-kafka
 librdkafka    converts the configuration of Java clients to librdkafka's
 health        decides whether a cluster is healthy; `health_wording` describes the result

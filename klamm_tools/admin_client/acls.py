@@ -4,7 +4,7 @@ Every function can raise the same errors as `KafkaClient.any`, and raises ApiErr
 rejects the request. The code is SECURITY_DISABLED if the cluster has no authorizer.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from klamm.metadata.access import (
@@ -14,11 +14,12 @@ from klamm.metadata.access import (
     AclResourceType,
     PatternType,
     Permission,
+    matches_filter,
 )
 from klamm.protocol.messages.create_acls import AclCreation, CreateAclsRequest
 from klamm.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
 from klamm.protocol.messages.describe_acls import DescribeAclsRequest
-from klamm_tools.admin_client.kafka_client import KafkaClient, check
+from klamm_tools.admin_client.kafka_client import KafkaClient, Result, check
 
 
 async def describe(client: KafkaClient, acl_filter: AclFilter) -> list[AccessControlEntry]:
@@ -28,36 +29,59 @@ async def describe(client: KafkaClient, acl_filter: AclFilter) -> list[AccessCon
     return sorted(_entry(resource, acl) for resource in response.resources for acl in resource.acls)
 
 
-async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> None:
-    """Add ACLs. Existing ones are kept."""
-    creations = [
-        AclCreation(
-            resource_type=entry.resource_type,
-            resource_name=entry.resource_name,
-            resource_pattern_type=entry.pattern_type,
-            principal=entry.principal,
-            host=entry.host,
-            operation=entry.operation,
-            permission_type=entry.permission,
+async def describe_all(
+    client: KafkaClient, filters: Sequence[AclFilter]
+) -> set[AccessControlEntry]:
+    """The ACLs that match any of the filters. A request has room for only one, so for several, this
+    reads all ACLs."""
+    if len(filters) == 1:
+        return set(await describe(client, filters[0]))
+    entries = await describe(client, AclFilter())
+    by_name: dict[str | None, list[AccessControlEntry]] = {None: entries}
+    for entry in entries:
+        by_name.setdefault(entry.resource_name, []).append(entry)
+    matching: set[AccessControlEntry] = set()
+    for acl_filter in filters:
+        name = None if acl_filter.pattern_type is PatternType.MATCH else acl_filter.resource_name
+        matching.update(
+            entry for entry in by_name.get(name, ()) if matches_filter(entry, acl_filter)
         )
-        for entry in entries
-    ]
-    response = await client.any(CreateAclsRequest(creations=creations))
-    for result in response.results:
+    return matching
+
+
+async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> None:
+    """Add ACLs. Existing ones are kept. If one is refused, the others are still added."""
+    results: list[Result] = []
+    for part in client.job.parts(entries, "adding ACLs"):
+        creations = [
+            AclCreation(
+                resource_type=entry.resource_type,
+                resource_name=entry.resource_name,
+                resource_pattern_type=entry.pattern_type,
+                principal=entry.principal,
+                host=entry.host,
+                operation=entry.operation,
+                permission_type=entry.permission,
+            )
+            for entry in part
+        ]
+        results += (await client.any(CreateAclsRequest(creations=creations))).results
+    for result in results:
         check(result)
 
 
 async def delete(client: KafkaClient, filters: Iterable[AclFilter]) -> list[AccessControlEntry]:
     """Remove all ACLs that match any filter, and return them."""
-    request = DeleteAclsRequest(
-        filters=[DeleteAclsFilter(**_filter_fields(acl_filter)) for acl_filter in filters]
-    )
     removed = set()
-    for result in (await client.any(request)).filter_results:
-        check(result)
-        for acl in result.matching_acls:
-            check(acl)
-            removed.add(_entry(acl, acl))
+    for part in client.job.parts(filters, "removing ACLs"):
+        request = DeleteAclsRequest(
+            filters=[DeleteAclsFilter(**_filter_fields(acl_filter)) for acl_filter in part]
+        )
+        for result in (await client.any(request)).filter_results:
+            check(result)
+            for acl in result.matching_acls:
+                check(acl)
+                removed.add(_entry(acl, acl))
     return sorted(removed)
 
 

@@ -21,10 +21,7 @@ from klamm.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from klamm.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from klamm_tools.admin_client.kafka_client import KafkaClient, check
-
-RESOURCES_PER_REQUEST = 1_000
-"""The most that Klamm accepts in one request."""
+from klamm_tools.admin_client.kafka_client import KafkaClient, check, error_in, value_of
 
 Config = DescribeConfigsResourceResult
 
@@ -149,21 +146,34 @@ async def describe_topics(
 ) -> dict[str, list[Config]]:
     """Return the given configs, or all of them, for each topic, in the broker's order. With
     `if_exists`, a topic that does not exist is left out, instead of causing an error."""
-    topic_configs = {}
-    for chunk in _chunks(topics):
+    described = await describe_all(client, ResourceType.TOPIC, topics, keys)
+    missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    return {
+        name: value_of(result)
+        for name, result in described.items()
+        if not (if_exists and isinstance(result, ApiError) and result.code is missing)
+    }
+
+
+async def describe_all(
+    client: KafkaClient,
+    kind: ResourceType,
+    resource_names: Iterable[str],
+    keys: list[str] | None = None,
+    *,
+    with_synonyms: bool = False,
+) -> dict[str, list[Config] | ApiError]:
+    """The configs of resources that any broker can describe, or an error for each."""
+    described: dict[str, list[Config] | ApiError] = {}
+    for part in client.job.parts(resource_names, "describing configs"):
         resources = [
-            DescribeConfigsResource(
-                resource_type=ResourceType.TOPIC, resource_name=name, configuration_keys=keys
-            )
-            for name in chunk
+            DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=keys)
+            for name in part
         ]
-        request = DescribeConfigsRequest(resources=resources)
+        request = DescribeConfigsRequest(resources=resources, include_synonyms=with_synonyms)
         for result in (await client.any(request)).results:
-            if if_exists and result.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-                continue
-            check(result)
-            topic_configs[result.resource_name] = result.configs
-    return topic_configs
+            described[result.resource_name] = error_in(result) or result.configs
+    return described
 
 
 async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
@@ -178,8 +188,8 @@ async def set_on_topics(
 ) -> None:
     """Set topic configs, or remove those whose value is None. A topic that does not exist is
     skipped. If one topic is rejected, others may still have changed."""
-    for chunk in _chunks(values):
-        changes = {Resource(ResourceType.TOPIC, name): changes_to(values[name]) for name in chunk}
+    for part in client.job.parts(values, "changing the configs of topics"):
+        changes = {Resource(ResourceType.TOPIC, name): changes_to(values[name]) for name in part}
         response = await client.any(_alter_request(changes))
         for result in response.responses:
             if result.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
@@ -207,12 +217,6 @@ def _alter_request(changes: Mapping[Resource, Iterable[Change]]) -> IncrementalA
         for resource, resource_changes in changes.items()
     ]
     return IncrementalAlterConfigsRequest(resources=resources)
-
-
-def _chunks(topics: Iterable[str]) -> list[list[str]]:
-    topic_names = list(topics)
-    starts = range(0, len(topic_names), RESOURCES_PER_REQUEST)
-    return [topic_names[start : start + RESOURCES_PER_REQUEST] for start in starts]
 
 
 async def _send(client: KafkaClient, resource: Resource, request: Request[Response]) -> Response:

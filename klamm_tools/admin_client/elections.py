@@ -31,6 +31,17 @@ async def elect(
         election_type: Which replicas may become the leader.
         partitions: By default, all of them. The result then omits those that need no election.
     """
+    if partitions is None:
+        return await _elect(client, election_type, None)
+    results: dict[TopicPartition, ApiError | None] = {}
+    for part in client.job.parts(partitions, "electing leaders"):
+        results |= await _elect(client, election_type, part)
+    return results
+
+
+async def _elect(
+    client: KafkaClient, election_type: ElectionType, partitions: list[TopicPartition] | None
+) -> dict[TopicPartition, ApiError | None]:
     topics: dict[str, list[int]] = {}
     for topic, partition in partitions or ():
         topics.setdefault(topic, []).append(partition)

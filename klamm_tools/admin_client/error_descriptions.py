@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from klamm.common.errors import ApiError, ErrorCode
+from klamm_tools.terminal import printable
 
 
 class ErrorDescription(NamedTuple):
@@ -23,7 +24,8 @@ def describe(code: int) -> ErrorDescription:
 
 def java_text(error: ApiError) -> str:
     """An error as Java prints it: the class, and the message."""
-    return f"org.apache.kafka.common.errors.{describe(error.code).exception}: {error.message}"
+    exception = describe(error.code).exception
+    return f"org.apache.kafka.common.errors.{exception}: {printable(error.message)}"
 
 
 @cache

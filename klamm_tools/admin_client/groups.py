@@ -46,7 +46,9 @@ from klamm_tools.admin_client.kafka_client import (
     by_partition,
     by_topic,
     check,
+    error_in,
     error_of,
+    value_of,
 )
 from klamm_tools.admin_client.offsets import Timestamp
 
@@ -62,6 +64,9 @@ _CONSUMER_PROTOCOL_MEMBER = 1
 """The type of members that use the consumer protocol (KIP-848)."""
 
 _NO_SUCH_TOPIC = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.INVALID_TOPIC_EXCEPTION)
+
+OFFSETS_OF_GROUPS_MAX = 200
+"""The groups in one request that reads or deletes their offsets. Each may have thousands."""
 
 MARKER_LAG_MAX = 10
 """A lag up to this size is checked for transaction markers, which takes a Fetch."""
@@ -172,36 +177,56 @@ async def describe(client: KafkaClient, name: str) -> Group:
     Raises:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
-    if not name:  # Only a classic group can have this id, and ConsumerGroupDescribe rejects it.
-        return await _describe_classic(client, name)
-    try:
-        request = ConsumerGroupDescribeRequest(group_ids=[name])
-        group = await _send(client, name, request, lambda response: response.groups[0])
-    except ApiError as error:
-        if error.code not in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
-            raise
-        return await _describe_classic(client, name)
-    return Group(
-        name,
-        group.group_state,
-        await client.coordinator(CoordinatorType.GROUP, name),
-        group.assignor_name,
-        [_member(member) for member in group.members],
-        group.group_epoch,
-        group.assignment_epoch,
-    )
+    return value_of((await describe_all(client, [name]))[name])
 
 
-async def _describe_classic(client: KafkaClient, name: str) -> Group:
-    request = DescribeGroupsRequest(groups=[name])
-    group = await _send(client, name, request, lambda response: response.groups[0])
-    return Group(
-        name,
-        group.group_state,
-        await client.coordinator(CoordinatorType.GROUP, name),
-        group.protocol_data,
-        [_classic_member(member) for member in group.members],
+async def describe_all(client: KafkaClient, names: Collection[str]) -> dict[str, Group | ApiError]:
+    """As `describe`, with a result or an error for each group."""
+    groups: dict[str, Group | ApiError] = {}
+    for part in client.job.parts(names, "describing groups"):
+        groups |= await _describe(client, part)
+    return groups
+
+
+async def _describe(client: KafkaClient, names: list[str]) -> dict[str, Group | ApiError]:
+    groups: dict[str, Group | ApiError] = {}
+    results = await _send_all(
+        client,
+        [name for name in names if name],  # Only a classic group can have an empty id.
+        lambda batch: ConsumerGroupDescribeRequest(group_ids=batch),
+        lambda response, _: {group.group_id: group for group in response.groups},
     )
+    for name, group in results.items():
+        if not isinstance(group, ApiError):
+            groups[name] = Group(
+                name,
+                group.group_state,
+                await client.coordinator(CoordinatorType.GROUP, name),
+                group.assignor_name,
+                [_member(member) for member in group.members],
+                group.group_epoch,
+                group.assignment_epoch,
+            )
+        elif group.code not in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
+            groups[name] = group
+    classic_results = await _send_all(
+        client,
+        [name for name in names if name not in groups],
+        lambda batch: DescribeGroupsRequest(groups=batch),
+        lambda response, _: {group.group_id: group for group in response.groups},
+    )
+    for name, classic in classic_results.items():
+        if isinstance(classic, ApiError):
+            groups[name] = classic
+        else:
+            groups[name] = Group(
+                name,
+                classic.group_state,
+                await client.coordinator(CoordinatorType.GROUP, name),
+                classic.protocol_data,
+                [_classic_member(member) for member in classic.members],
+            )
+    return groups
 
 
 def _member(member: consumer_group_describe.Member) -> Member:
@@ -247,12 +272,33 @@ def _classic_member(described_member: describe_groups.DescribedGroupMember) -> M
 
 async def fetch_offsets(client: KafkaClient, name: str) -> dict[TopicPartition, CommittedOffset]:
     """The committed offsets of a group; none if there is no such group."""
-    request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
-    group = await _send(client, name, request, _offsets_of_group)
+    return value_of((await fetch_all_offsets(client, [name]))[name])
+
+
+async def fetch_all_offsets(
+    client: KafkaClient, names: Collection[str]
+) -> dict[str, dict[TopicPartition, CommittedOffset] | ApiError]:
+    """As `fetch_offsets`, with a result or an error for each group."""
+
+    def request(batch: list[str]) -> OffsetFetchRequest:
+        requested = [OffsetFetchRequestGroup(group_id=name) for name in batch]
+        return OffsetFetchRequest(group_id=batch[0], groups=requested)
+
+    return {
+        name: result if isinstance(result, ApiError) else _committed_offsets(result)
+        for part in client.job.parts(names, "reading the offsets of groups", OFFSETS_OF_GROUPS_MAX)
+        for name, result in (await _send_all(client, part, request, _offsets_by_group)).items()
+    }
+
+
+def _committed_offsets(
+    group: OffsetFetchResponse | OffsetFetchResponseGroup,
+) -> dict[TopicPartition, CommittedOffset] | ApiError:
     committed_offsets = {}
     for topic in group.topics:
         for partition in topic.partitions:
-            check(partition)
+            if error := error_in(partition):
+                return error
             if partition.committed_offset >= 0:
                 epoch = partition.committed_leader_epoch
                 topic_partition = TopicPartition(topic.name, partition.partition_index)
@@ -272,48 +318,67 @@ async def progress(
     Raises:
         ApiError: GROUP_ID_NOT_FOUND, or an error in one of the partitions.
     """
-    group = await describe(client, name)
-    committed_offsets = await fetch_offsets(client, name)
-    if (
-        group.state == DEAD and not committed_offsets
-    ):  # Brokers before Kafka 4.0 describe every group.
-        raise error_of(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {name} not found.")
-    owners = {partition: member for member in group.members for partition in member.partitions}
-    partitions = sorted({*committed_offsets, *owners})
-    existing = await _existing_partitions(client, partitions)
-    starts = await offsets.find(client, existing, Timestamp.EARLIEST, waits=waits)
-    ends = await offsets.find(client, existing, Timestamp.LATEST, waits=waits)
-    positions = []
-    for partition in partitions:
-        offset, epoch = committed_offsets.get(partition, (None, None))
-        position = Position(
-            *partition,
-            offset,
-            epoch,
-            starts.get(partition),
-            ends.get(partition),
-            owners.get(partition),
-        )
-        positions.append(position)
-    return group, positions
+    return value_of((await progress_of_all(client, [name], waits=waits))[name])
+
+
+async def progress_of_all(
+    client: KafkaClient, names: Collection[str], *, waits: bool = True
+) -> dict[str, tuple[Group, list[Position]] | ApiError]:
+    """As `progress`, with a result or an error for each group. Each partition is looked up once."""
+    groups = await describe_all(client, names)
+    found = {name: group for name, group in groups.items() if isinstance(group, Group)}
+    committed = await fetch_all_offsets(client, found)
+    partitions = {partition for group in found.values() for partition in _owners(group)}
+    partitions.update(*(known for known in committed.values() if not isinstance(known, ApiError)))
+    existing, topic_errors = await _existing_partitions(client, partitions)
+    starts = await offsets.find_with_errors(client, existing, Timestamp.EARLIEST, waits=waits)
+    ends = await offsets.find_with_errors(client, existing, Timestamp.LATEST, waits=waits)
+
+    def progress_of(name: str) -> tuple[Group, list[Position]]:
+        group = value_of(groups[name])
+        committed_offsets = value_of(committed[name])
+        # Brokers before Kafka 4.0 describe every group.
+        if group.state == DEAD and not committed_offsets:
+            raise error_of(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {name} not found.")
+        owners = _owners(group)
+        positions = []
+        for partition in sorted({*committed_offsets, *owners}):
+            if partition.topic in topic_errors:
+                raise topic_errors[partition.topic]
+            offset, epoch = committed_offsets.get(partition, (None, None))
+            start = value_of(starts[partition]) if partition in starts else None
+            end = value_of(ends[partition]) if partition in ends else None
+            positions.append(Position(*partition, offset, epoch, start, end, owners.get(partition)))
+        return group, positions
+
+    results: dict[str, tuple[Group, list[Position]] | ApiError] = {}
+    for name in names:
+        try:
+            results[name] = progress_of(name)
+        except ApiError as error:
+            results[name] = error
+    return results
+
+
+def _owners(group: Group) -> dict[TopicPartition, Member]:
+    return {partition: member for member in group.members for partition in member.partitions}
 
 
 async def _existing_partitions(
     client: KafkaClient, partitions: Collection[TopicPartition]
-) -> set[TopicPartition]:
-    """Return those of these partitions that exist. The leader of a classic group can assign
-    anything, and the assignment stays for a while after a topic is deleted.
-
-    Raises:
-        ApiError: A topic cannot be described for another reason.
-    """
+) -> tuple[set[TopicPartition], dict[str | None, ApiError]]:
+    """Return those of these partitions that exist, and the errors of topics that cannot be
+    described for another reason. The leader of a classic group can assign anything, and the
+    assignment stays for a while after a topic is deleted."""
     if not partitions:
-        return set()
+        return set(), {}
     topics = (await client.metadata(by_topic(partitions))).topics
-    for topic in topics:
-        if topic.error_code not in _NO_SUCH_TOPIC:
-            check(topic)
-    return by_partition(topics).keys() & partitions
+    errors = {
+        topic.name: error_of(topic.error_code)
+        for topic in topics
+        if topic.error_code and topic.error_code not in _NO_SUCH_TOPIC
+    }
+    return by_partition(topics).keys() & partitions, errors
 
 
 async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
@@ -392,8 +457,22 @@ async def commit(client: KafkaClient, name: str, new_offsets: Mapping[TopicParti
 
 async def delete(client: KafkaClient, name: str) -> None:
     """Delete a group with its offsets. It must have no members."""
-    request = DeleteGroupsRequest(groups_names=[name])
-    await _send(client, name, request, lambda response: response.results[0])
+    if errors := await delete_all(client, [name]):
+        raise errors[name]
+
+
+async def delete_all(client: KafkaClient, names: Iterable[str]) -> dict[str, ApiError]:
+    """As `delete`. Returns the errors of the groups that were not deleted."""
+    errors: dict[str, ApiError] = {}
+    for part in client.job.parts(names, "deleting groups", OFFSETS_OF_GROUPS_MAX):
+        results = await _send_all(
+            client,
+            part,
+            lambda batch: DeleteGroupsRequest(groups_names=batch),
+            lambda response, _: {result.group_id: result for result in response.results},
+        )
+        errors |= {name: error for name in part if isinstance(error := results[name], ApiError)}
+    return errors
 
 
 async def delete_offsets(
@@ -430,11 +509,23 @@ async def _send(
     )
 
 
-def _offsets_of_group(
-    response: OffsetFetchResponse,
-) -> OffsetFetchResponse | OffsetFetchResponseGroup:
-    """A single group is in the response itself up to version 7, and from 8 on in `groups`."""
-    return response.groups[0] if response.groups else response
+async def _send_all(
+    client: KafkaClient,
+    names: Collection[str],
+    request: Callable[[list[str]], Request[Response]],
+    results_of: Callable[[Response, list[str]], Mapping[str, ResultT]],
+) -> dict[str, ResultT | ApiError]:
+    """See `KafkaClient.send_to_coordinators`."""
+    return await client.send_to_coordinators(
+        CoordinatorType.GROUP, names, request, results_of, version_max=LAST_VERSION_WITH_TOPIC_NAMES
+    )
+
+
+def _offsets_by_group(
+    response: OffsetFetchResponse, names: list[str]
+) -> Mapping[str, OffsetFetchResponse | OffsetFetchResponseGroup]:
+    """Up to version 7, the response itself is about the first group. From 8 on, it has `groups`."""
+    return {group.group_id: group for group in response.groups} or {names[0]: response}
 
 
 def _first_failed_partition(response: OffsetCommitResponse) -> Result:

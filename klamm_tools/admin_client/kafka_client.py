@@ -6,6 +6,7 @@ client.send                 one broker; `client.brokers` has the addresses of al
 client.send_to_all          every broker that is not fenced
 client.send_to_leaders      the leader of each partition
 client.send_to_coordinator  the coordinator of a group or a transactional id
+client.send_to_coordinators those of many groups or transactional ids
 
 A paused broker accepts connections but never responds. Every method except `send` therefore gives
 up on a new connection after CONNECT_TIMEOUT_S, and tries the next bootstrap server or whichever
@@ -58,6 +59,8 @@ from klamm.protocol.messages.metadata import (
 )
 from klamm.protocol.schema import VERSION_MAX, ZERO_UUID
 from klamm_tools.admin_client import error_descriptions
+from klamm_tools.admin_client.job import Job
+from klamm_tools.terminal import printable
 
 CLIENT_ID = "klamm-cli"
 
@@ -172,11 +175,18 @@ class KafkaClient:
         *,
         on_unreachable: Callable[[str], None] | None = None,
         identity: Identity | None = None,
+        job: Job | None = None,
     ) -> T:
         """As `call`, without a running event loop."""
         return lookups.run(
             cls.call(
-                servers, timeout_s, security, work, on_unreachable=on_unreachable, identity=identity
+                servers,
+                timeout_s,
+                security,
+                work,
+                on_unreachable=on_unreachable,
+                identity=identity,
+                job=job,
             )
         )
 
@@ -191,12 +201,13 @@ class KafkaClient:
         client_id: str = CLIENT_ID,
         on_unreachable: Callable[[str], None] | None = None,
         identity: Identity | None = None,
+        job: Job | None = None,
     ) -> T:
         """Call `work` with a client of these brokers.
 
         Args:
             servers: The comma-separated host:port of one or more brokers.
-            timeout_s: The timeout for the whole call.
+            timeout_s: The timeout for the whole call, unless `job` restarts it.
             security: How to connect.
             work: Sends the requests.
             client_id: The client id that the brokers see.
@@ -204,6 +215,7 @@ class KafkaClient:
                 once with the reason. Otherwise fail.
             identity: Use only this cluster's brokers. Any ids that it lacks are learned from the
                 first of the `servers` to respond. With None, brokers are not checked.
+            job: Follows the progress of `work`.
 
         Raises:
             StartError: `servers` is invalid.
@@ -221,8 +233,9 @@ class KafkaClient:
             on_unreachable=on_unreachable,
             identity=identity,
         )
+        client.job = job or client.job
         try:
-            async with asyncio.timeout(timeout_s):
+            async with client.job.timeout(timeout_s):
                 return await work(client)
         except TimeoutError as error:
             why = await client._with_quorum_diagnosis(str(client._timeout_error()))
@@ -251,18 +264,24 @@ class KafkaClient:
         self._checks_brokers = identity is not None
         self.identity = ANY_CLUSTER if identity is None else identity
         """The cluster's identity, as far as it is known."""
+        self.job = Job()
         self.retry_reason = ""
         """Why the last request has to be retried."""
         self._coordinators: dict[tuple[CoordinatorType, str], Coordinator] = {}
         self._has_sent_change = False
         self._connect_timeouts_s: dict[Address, float] = {}
         """The limit for the next connection to each broker that has exceeded CONNECT_TIMEOUT_S."""
-        self._links: dict[Address, KafkaLink] = {}
+        self._links: dict[Address, list[KafkaLink]] = {}
+        """The idle connections. Requests that run at the same time each take their own."""
         self._versions: dict[Address, Mapping[int, int]] = {}
         """The highest version of each API that a broker supports."""
 
     def close(self) -> None:
-        for link in self._links.values():
+        for address in list(self._links):
+            self._disconnect(address)
+
+    def _disconnect(self, address: Address) -> None:
+        for link in self._links.pop(address, ()):
             link.close()
 
     def outcome(self, error: UnreachableError | WrongClusterError) -> KlammError:
@@ -293,9 +312,11 @@ class KafkaClient:
             ApiError: It does not support this API, or refuses the user.
         """
         key = request.api_key
-        link = self._links.get(address) or await self._connect(address, fail_fast=fail_fast)
+        idle = self._links.get(address)
+        link = idle.pop() if idle else await self._connect(address, fail_fast=fail_fast)
         version = min(key.max_version, self._versions[address].get(key, -1), version_max)
         if version not in key.versions:
+            self._links.setdefault(address, []).append(link)
             raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
                 f"The broker at {_address_text(address)} does not support {key.title}",
@@ -307,13 +328,18 @@ class KafkaClient:
         try:
             response = await link.send(version, request, self._timeout_ms)
         except OSError as error:
-            del self._links[address]
+            link.close()
+            self._disconnect(address)
             why = f"The broker at {_address_text(address)} is not responding: {error}"
             if is_change:
                 if isinstance(error.__cause__, TimeoutError):
                     why = await self._with_quorum_diagnosis(why)
                 raise CommitUnknownError(why) from error
             raise UnreachableError(why + _SEE_STATUS) from error
+        except BaseException:
+            link.close()
+            raise
+        self._links.setdefault(address, []).append(link)
         if is_change:
             try:
                 _check_outcome_known(response)
@@ -461,20 +487,37 @@ class KafkaClient:
 
         Raises the errors of `any`.
         """
-        if (kind, name) in self._coordinators:
-            return self._coordinators[kind, name]
-        request = FindCoordinatorRequest(key=name, key_type=kind, coordinator_keys=[name])
+        return value_of((await self._find_coordinators(kind, [name]))[name])
+
+    async def _find_coordinators(
+        self, kind: CoordinatorType, names: Collection[str]
+    ) -> dict[str, Coordinator | ApiError]:
+        """As `coordinator`, with a result or an error for each name."""
+        found: dict[str, Coordinator | ApiError] = {
+            name: self._coordinators[kind, name]
+            for name in names
+            if (kind, name) in self._coordinators
+        }
         began_s = time.monotonic()
-        while True:
+        while unknown := [name for name in names if name not in found]:
+            request = FindCoordinatorRequest(
+                key=unknown[0], key_type=kind, coordinator_keys=unknown
+            )
             response = await self.any(request)
-            result = response.coordinators[0] if response.coordinators else response
-            if result.error_code not in _RETRIABLE:
-                check(result)
-                coordinator = Coordinator(result.node_id, result.host, result.port)
-                self._coordinators[kind, name] = coordinator
-                return coordinator
-            self.retry_reason = f"{name} has no coordinator ({ErrorCode(result.error_code).name})"
-            await self._wait_to_retry(began_s)
+            # Brokers before Kafka 3.0 answer only for the first name.
+            for result in response.coordinators or (response,):
+                name = getattr(result, "key", unknown[0])
+                if result.error_code in _RETRIABLE:
+                    code = ErrorCode(result.error_code).name
+                    self.retry_reason = f"{printable(name)} has no coordinator ({code})"
+                elif result.error_code:
+                    found[name] = error_of(result.error_code, result.error_message)
+                else:
+                    coordinator = Coordinator(result.node_id, result.host, result.port)
+                    found[name] = self._coordinators[kind, name] = coordinator
+            if found.keys().isdisjoint(unknown):
+                await self._wait_to_retry(began_s)
+        return found
 
     async def send_to_coordinator(
         self,
@@ -497,24 +540,68 @@ class KafkaClient:
 
         Raises the errors of `any`, and ApiError if the response has an error code.
         """
+        results = await self.send_to_coordinators(
+            kind,
+            [name],
+            lambda _: request,
+            lambda response, _: {name: result_of(response)},
+            version_max=version_max,
+        )
+        return value_of(results[name])
+
+    async def send_to_coordinators(
+        self,
+        kind: CoordinatorType,
+        names: Collection[str],
+        request: Callable[[list[str]], Request[Response]],
+        results_of: Callable[[Response, list[str]], Mapping[str, ResultT]],
+        *,
+        version_max: int = VERSION_MAX,
+    ) -> dict[str, ResultT | ApiError]:
+        """As `send_to_coordinator`, with one request for each coordinator of these names. Returns a
+        result or an error for each name.
+
+        Args:
+            request: Builds the request for one coordinator's names.
+            results_of: Finds the results for those names in the response. Names that it leaves out,
+                because the version has room for only one, are sent again.
+        """
+        results: dict[str, ResultT | ApiError] = {}
         began_s = time.monotonic()
-        while True:
-            _, host, port = await self.coordinator(kind, name)
-            try:
-                response = await self.send(
-                    (host, port), request, version_max=version_max, fail_fast=True
-                )
-            except UnreachableError as error:  # There will be another coordinator.
-                self.retry_reason = str(error)
-            else:
-                result = result_of(response)
-                if result.error_code not in _RETRIABLE:
-                    check(result)
-                    return result
-                code = ErrorCode(result.error_code).name
-                self.retry_reason = f"the coordinator for {name} is not ready ({code})"
-            del self._coordinators[kind, name]
-            await self._wait_to_retry(began_s)
+        while remaining := [name for name in names if name not in results]:
+            by_coordinator: dict[Coordinator, list[str]] = {}
+            for name, found in (await self._find_coordinators(kind, remaining)).items():
+                if isinstance(found, ApiError):
+                    results[name] = found
+                else:
+                    by_coordinator.setdefault(found, []).append(name)
+            retried: list[str] = []
+            for (_, host, port), batch in by_coordinator.items():
+                try:
+                    response = await self.send(
+                        (host, port), request(batch), version_max=version_max, fail_fast=True
+                    )
+                except UnreachableError as error:  # There will be another coordinator.
+                    self.retry_reason = str(error)
+                    retried += batch
+                    continue
+                except ApiError as error:
+                    results |= dict.fromkeys(batch, error)
+                    continue
+                for name, result in results_of(response, batch).items():
+                    if result.error_code in _RETRIABLE:
+                        code = ErrorCode(result.error_code).name
+                        self.retry_reason = (
+                            f"the coordinator for {printable(name)} is not ready ({code})"
+                        )
+                        retried.append(name)
+                    else:
+                        results[name] = error_in(result) or result
+            for name in retried:
+                self._coordinators.pop((kind, name), None)
+            if results.keys().isdisjoint(remaining):
+                await self._wait_to_retry(began_s)
+        return results
 
     async def _wait_to_retry(self, began_s: float) -> None:
         """Pause before a retry. `began_s` is the `time.monotonic` of the first attempt.
@@ -606,7 +693,6 @@ class KafkaClient:
         except OSError as error:
             why = f"The broker at {_address_text(address)} is not responding: {self._reason(error)}"
             raise UnreachableError(why + _SEE_STATUS) from error
-        self._links[address] = link
         self._versions[address] = versions
         return link
 
@@ -657,8 +743,22 @@ def check(result: Result) -> None:
         ApiError: The response, or this part of it, has an error code. Its message is the broker's,
             or else Kafka's description of the code.
     """
-    if result.error_code:
-        raise error_of(result.error_code, getattr(result, "error_message", None))
+    if error := error_in(result):
+        raise error
+
+
+def error_in(result: Result) -> ApiError | None:
+    """The error that `check` would raise."""
+    if not result.error_code:
+        return None
+    return error_of(result.error_code, getattr(result, "error_message", None))
+
+
+def value_of(result: T | ApiError) -> T:
+    """The result for one of several names, or else raise its error."""
+    if isinstance(result, ApiError):
+        raise result
+    return result
 
 
 def error_of(code: int, message: str | None = None) -> ApiError:

@@ -10,11 +10,13 @@ from klamm.common.errors import ApiError
 from klamm.common.ids import TopicPartition
 from klamm.protocol.messages.delete_records import (
     DeleteRecordsPartition,
+    DeleteRecordsPartitionResult,
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
 from klamm.protocol.messages.list_offsets import (
     ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
@@ -22,6 +24,8 @@ from klamm_tools.admin_client.kafka_client import KafkaClient, Topics, by_partit
 
 TIMEOUT_MS = 30_000
 """How long a leader may wait for its followers."""
+
+PARTITIONS_PER_LOOKUP = 5_000
 
 CLIENT_REPLICA_ID = -1
 
@@ -69,9 +73,11 @@ async def find_with_errors(
             timeout_ms=TIMEOUT_MS,
         )
 
-    results = await client.send_to_leaders(
-        partitions, request, lambda response: by_partition(response.topics), waits=waits
-    )
+    results: dict[TopicPartition, ListOffsetsPartitionResponse] = {}
+    for part in client.job.parts(sorted(partitions), "looking up offsets", PARTITIONS_PER_LOOKUP):
+        results |= await client.send_to_leaders(
+            part, request, lambda response: by_partition(response.topics), waits=waits
+        )
     return {
         partition: error_of(result.error_code) if result.error_code else result.offset
         for partition, result in sorted(results.items())
@@ -121,24 +127,14 @@ async def delete_records(
             timeout_ms=TIMEOUT_MS,
         )
 
-    results = await client.send_to_leaders(
-        offsets, request, lambda response: by_partition(response.topics)
-    )
+    results: dict[TopicPartition, DeleteRecordsPartitionResult] = {}
+    for part in client.job.parts(sorted(offsets), "deleting records"):
+        results |= await client.send_to_leaders(
+            part, request, lambda response: by_partition(response.topics)
+        )
     return {
         partition: error_of(result.error_code) if result.error_code else result.low_watermark
         for partition, result in sorted(results.items())
-    }
-
-
-async def clamp(
-    client: KafkaClient, offsets: Mapping[TopicPartition, int]
-) -> dict[TopicPartition, int]:
-    """Clamp these offsets to the range of each partition's log."""
-    starts = await find(client, offsets, Timestamp.EARLIEST)
-    ends = await find(client, offsets, Timestamp.LATEST)
-    return {
-        partition: min(max(offset, starts[partition]), ends[partition])
-        for partition, offset in offsets.items()
     }
 
 

@@ -29,7 +29,7 @@ from klamm.protocol.messages.list_partition_reassignments import (
 )
 from klamm_tools.admin_client import configs
 from klamm_tools.admin_client.configs import Resource, ResourceType
-from klamm_tools.admin_client.kafka_client import KafkaClient, check, error_of
+from klamm_tools.admin_client.kafka_client import KafkaClient, by_topic, check, error_in, error_of
 
 Assignment = Mapping[TopicPartition, Sequence[int]]
 """The brokers of each partition, the preferred leader first."""
@@ -78,6 +78,18 @@ async def alter(
     allow_replication_factor_change: bool = True,
 ) -> dict[TopicPartition, ApiError]:
     """Start moving partitions to these brokers, or cancel a move (None). Returns the rejections."""
+    errors: dict[TopicPartition, ApiError] = {}
+    for part in client.job.parts(targets, "reassigning partitions"):
+        part_targets = {partition: targets[partition] for partition in part}
+        errors |= await _alter(client, part_targets, allow_replication_factor_change)
+    return errors
+
+
+async def _alter(
+    client: KafkaClient,
+    targets: Mapping[TopicPartition, Sequence[int] | None],
+    allow_replication_factor_change: bool,
+) -> dict[TopicPartition, ApiError]:
     topics: dict[str, list[ReassignablePartition]] = {}
     for (topic, index), replicas in targets.items():
         brokers = None if replicas is None else list(replicas)
@@ -184,16 +196,23 @@ async def move_log_dirs(
     replica that does not exist yet gets REPLICA_NOT_AVAILABLE."""
     addresses = await client.brokers()
     errors: dict[Replica, ApiError] = {}
+    by_directory: dict[tuple[int, str], list[TopicPartition]] = {}
     for replica, path in target_dirs.items():
-        topic = AlterReplicaLogDirTopic(name=replica.topic, partitions=[replica.partition])
-        request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=[topic])])
-        if replica.broker not in addresses:
+        if replica.broker in addresses:
+            partition = TopicPartition(replica.topic, replica.partition)
+            by_directory.setdefault((replica.broker, path), []).append(partition)
+        else:
             errors[replica] = error_of(ErrorCode.BROKER_NOT_AVAILABLE)
-            continue
-        response = await client.send(addresses[replica.broker], request)
-        code = response.results[0].partitions[0].error_code
-        if code:
-            errors[replica] = error_of(code)
+    for (broker, path), partitions in by_directory.items():
+        topics = [
+            AlterReplicaLogDirTopic(name=name, partitions=indexes)
+            for name, indexes in by_topic(partitions).items()
+        ]
+        request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=topics)])
+        for topic in (await client.send(addresses[broker], request)).results:
+            for result in topic.partitions:
+                if error := error_in(result):
+                    errors[Replica(topic.topic_name, result.partition_index, broker)] = error
     return errors
 
 
@@ -224,9 +243,11 @@ async def throttle_moves(
         leaders, followers = throttled.setdefault(topic, ([], []))
         leaders += [f"{partition}:{broker}" for broker in sorted(move.sources)]
         followers += [f"{partition}:{broker}" for broker in sorted(move.destinations)]
-    for topic, lists in throttled.items():
-        values = dict(zip(TOPIC_REPLICAS, (",".join(replicas) for replicas in lists), strict=True))
-        await _set_configs(client, Resource(ResourceType.TOPIC, topic), values)
+    values = {
+        topic: dict(zip(TOPIC_REPLICAS, map(",".join, lists), strict=True))
+        for topic, lists in throttled.items()
+    }
+    await configs.set_on_topics(client, values)
     for broker in sorted(
         {broker for move in moves.values() for broker in frozenset().union(*move)}
     ):
@@ -250,10 +271,7 @@ async def remove_throttles(
     for broker in brokers:
         resource = Resource(ResourceType.BROKER, str(broker))
         await _set_configs(client, resource, dict.fromkeys((*BROKER_RATES, LOG_DIR_RATE)))
-    for topic in topics:
-        await _set_configs(
-            client, Resource(ResourceType.TOPIC, topic), dict.fromkeys(TOPIC_REPLICAS)
-        )
+    await configs.set_on_topics(client, {topic: dict.fromkeys(TOPIC_REPLICAS) for topic in topics})
 
 
 async def _set_configs(

@@ -23,6 +23,7 @@ from klamm.protocol.messages.delete_share_group_offsets import (
 from klamm.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
+    DescribeShareGroupOffsetsResponseGroup,
 )
 from klamm.protocol.messages.list_groups import ListedGroup
 from klamm.protocol.messages.share_group_describe import ShareGroupDescribeRequest
@@ -33,7 +34,9 @@ from klamm_tools.admin_client.kafka_client import (
     KafkaClient,
     by_topic,
     check,
+    error_in,
     error_of,
+    value_of,
 )
 
 TYPE = "share"
@@ -60,19 +63,33 @@ async def describe(client: KafkaClient, name: str) -> Group:
     Raises:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
-    request = ShareGroupDescribeRequest(group_ids=[name])
-    group = await client.send_to_coordinator(
-        CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
-    )
-    return Group(
-        name,
-        group.group_state,
-        await client.coordinator(CoordinatorType.GROUP, name),
-        group.assignor_name,
-        [_member(member) for member in group.members],
-        group.group_epoch,
-        group.assignment_epoch,
-    )
+    return value_of((await describe_all(client, [name]))[name])
+
+
+async def describe_all(client: KafkaClient, names: Iterable[str]) -> dict[str, Group | ApiError]:
+    """As `describe`, with a result or an error for each group."""
+    described: dict[str, Group | ApiError] = {}
+    for part in client.job.parts(names, "describing groups"):
+        results = await client.send_to_coordinators(
+            CoordinatorType.GROUP,
+            part,
+            lambda batch: ShareGroupDescribeRequest(group_ids=batch),
+            lambda response, _: {group.group_id: group for group in response.groups},
+        )
+        for name, group in results.items():
+            if isinstance(group, ApiError):
+                described[name] = group
+            else:
+                described[name] = Group(
+                    name,
+                    group.group_state,
+                    await client.coordinator(CoordinatorType.GROUP, name),
+                    group.assignor_name,
+                    [_member(member) for member in group.members],
+                    group.group_epoch,
+                    group.assignment_epoch,
+                )
+    return described
 
 
 def _member(member: share_group_describe.Member) -> Member:
@@ -94,16 +111,40 @@ def _member(member: share_group_describe.Member) -> Member:
 
 async def offsets(client: KafkaClient, name: str) -> dict[TopicPartition, StartOffset | None]:
     """The start offset in each partition of the group; None if no record was fetched there yet."""
-    request = DescribeShareGroupOffsetsRequest(
-        groups=[DescribeShareGroupOffsetsRequestGroup(group_id=name, topics=None)]
-    )
-    group = await client.send_to_coordinator(
-        CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
-    )
+    return value_of((await offsets_of_all(client, [name]))[name])
+
+
+async def offsets_of_all(
+    client: KafkaClient, names: Iterable[str]
+) -> dict[str, dict[TopicPartition, StartOffset | None] | ApiError]:
+    """As `offsets`, with a result or an error for each group."""
+    by_group: dict[str, dict[TopicPartition, StartOffset | None] | ApiError] = {}
+    activity = "reading the offsets of groups"
+    for part in client.job.parts(names, activity, groups.OFFSETS_OF_GROUPS_MAX):
+        results = await client.send_to_coordinators(
+            CoordinatorType.GROUP,
+            part,
+            lambda batch: DescribeShareGroupOffsetsRequest(
+                groups=[
+                    DescribeShareGroupOffsetsRequestGroup(group_id=name, topics=None)
+                    for name in batch
+                ]
+            ),
+            lambda response, _: {group.group_id: group for group in response.groups},
+        )
+        for name, group in results.items():
+            by_group[name] = group if isinstance(group, ApiError) else _start_offsets(group)
+    return by_group
+
+
+def _start_offsets(
+    group: DescribeShareGroupOffsetsResponseGroup,
+) -> dict[TopicPartition, StartOffset | None] | ApiError:
     start_offsets: dict[TopicPartition, StartOffset | None] = {}
     for topic in group.topics:
         for partition in topic.partitions:
-            check(partition)
+            if error := error_in(partition):
+                return error
             lag = None if partition.lag < 0 else partition.lag
             start = StartOffset(partition.start_offset, partition.leader_epoch, lag)
             topic_partition = TopicPartition(topic.topic_name, partition.partition_index)

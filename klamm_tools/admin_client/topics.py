@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.request_limits import PARTITIONS_MAX
 from klamm.protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
@@ -29,7 +30,8 @@ from klamm.protocol.messages.describe_topic_partitions import (
     TopicRequest,
 )
 from klamm.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from klamm_tools.admin_client.kafka_client import RETRY_PAUSE_S, KafkaClient, check
+from klamm_tools.admin_client.job import PART_ITEMS_MAX
+from klamm_tools.admin_client.kafka_client import RETRY_PAUSE_S, KafkaClient, Result, check
 
 Topic = DescribeTopicPartitionsResponseTopic
 Partition = DescribeTopicPartitionsResponsePartition
@@ -82,10 +84,18 @@ async def describe(
     Apache Kafka supports this API from version 3.9. With older brokers, the partitions' eligible
     leader replicas are None.
     """
-    if not topics:
-        return []
+    return [
+        topic
+        for part in client.job.parts(sorted(topics), "describing topics")
+        for topic in await _describe(client, part, partitions_per_response)
+    ]
+
+
+async def _describe(
+    client: KafkaClient, topics: Sequence[str], partitions_per_response: int
+) -> list[Topic]:
     request = DescribeTopicPartitionsRequest(
-        topics=[TopicRequest(name=name) for name in sorted(topics)],
+        topics=[TopicRequest(name=name) for name in topics],
         response_partition_limit=partitions_per_response,
     )
     topics_by_name: dict[str, Topic] = {}
@@ -108,7 +118,7 @@ async def describe(
 
 
 async def _describe_by_metadata(client: KafkaClient, topics: Sequence[str]) -> list[Topic]:
-    response = await client.metadata(sorted(topics))
+    response = await client.metadata(topics)
     for topic in response.topics:
         check(topic)
     return [
@@ -177,7 +187,7 @@ async def create(
 async def add_partitions(
     client: KafkaClient, counts: Mapping[str, int], assignment: Sequence[Sequence[int]] = ()
 ) -> None:
-    """Increase topics to this many partitions.
+    """Increase topics to this many partitions. If one is refused, the others still change.
 
     Args:
         client: The cluster.
@@ -185,23 +195,32 @@ async def add_partitions(
         assignment: The brokers of each new partition; by default, the controller chooses them.
     """
     assignments = [CreatePartitionsAssignment(broker_ids=list(brokers)) for brokers in assignment]
-    request = CreatePartitionsRequest(
-        topics=[
-            CreatePartitionsTopic(name=name, count=count, assignments=assignments or None)
-            for name, count in counts.items()
-        ],
-        timeout_ms=TIMEOUT_MS,
-    )
-    for result in (await client.any(request)).results:
+    size = max(1, min(PART_ITEMS_MAX, PARTITIONS_MAX // max([1, *counts.values()])))
+    results: list[Result] = []
+    for part in client.job.parts(counts, "adding partitions to topics", size):
+        request = CreatePartitionsRequest(
+            topics=[
+                CreatePartitionsTopic(
+                    name=name, count=counts[name], assignments=assignments or None
+                )
+                for name in part
+            ],
+            timeout_ms=TIMEOUT_MS,
+        )
+        results += (await client.any(request)).results
+    for result in results:
         check(result)
 
 
 async def delete(client: KafkaClient, topics: Iterable[str]) -> None:
-    topic_names = list(topics)
-    request = DeleteTopicsRequest(
-        topics=[DeleteTopicState(name=name) for name in topic_names],
-        topic_names=topic_names,
-        timeout_ms=TIMEOUT_MS,
-    )
-    for result in (await client.any(request)).responses:
+    """Delete topics. If one is refused, the others are still deleted."""
+    results: list[Result] = []
+    for part in client.job.parts(topics, "deleting topics"):
+        request = DeleteTopicsRequest(
+            topics=[DeleteTopicState(name=name) for name in part],
+            topic_names=part,
+            timeout_ms=TIMEOUT_MS,
+        )
+        results += (await client.any(request)).responses
+    for result in results:
         check(result)

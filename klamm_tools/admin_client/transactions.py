@@ -226,15 +226,19 @@ async def hanging(
         return []
     # A coordinator knows an open transaction's partitions, and after it ends, those that have no
     # marker yet.
-    known = set()
-    producer_ids = {transaction.producer.producer_id for transaction in idle_transactions}
-    for listed in await list_transactions(client, producer_ids=producer_ids):
+    known: set[tuple[int, str, int]] = set()
+
+    async def add_partitions(listed: TransactionListing) -> None:
         state = await describe(client, listed.transactional_id)
-        known |= {
+        known.update(
             (listed.producer_id, topic.topic, partition)
             for topic in state.topics
             for partition in topic.partitions
-        }
+        )
+
+    producer_ids = {transaction.producer.producer_id for transaction in idle_transactions}
+    listings = await list_transactions(client, producer_ids=producer_ids)
+    await client.job.for_each(listings, "describing transactions", add_partitions)
     return [
         transaction
         for transaction in idle_transactions

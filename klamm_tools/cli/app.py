@@ -12,6 +12,7 @@ from typer.core import TyperGroup
 from klamm.common.errors import ApiError, CommitUnknownError, KlammError, UnreachableError
 from klamm.common.private_files import create_only_private_files
 from klamm_tools.cli.network import Network
+from klamm_tools.terminal import printable, printable_lines
 
 FAILED = 1
 UNREACHABLE = 3
@@ -179,7 +180,7 @@ def run(arguments: Sequence[str] | None = None, network: Network | None = None) 
     except CommitUnknownError as error:
         return _report_error(error.with_advice(), FAILED)
     except ApiError as error:
-        return _report_error(f"{error.message.rstrip('.')} ({error.code.name}).", FAILED)
+        return _report_error(printable(f"{error.message.rstrip('.')} ({error.code.name})."), FAILED)
     except KlammError as error:
         return _report_error(error, FAILED)
     except KeyboardInterrupt:
@@ -194,5 +195,5 @@ def run(arguments: Sequence[str] | None = None, network: Network | None = None) 
 
 
 def _report_error(error: Exception | str, status: int) -> int:
-    typer.echo(f"klamm: {error}", err=True)
+    typer.echo(printable_lines(f"klamm: {error}"), err=True)
     return status

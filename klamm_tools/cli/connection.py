@@ -13,7 +13,7 @@ from klamm.config.security import LinkSecurity
 from klamm.net import lookups
 from klamm.quorum_status.status import QuorumState, QuorumStatus
 from klamm_tools.admin_client.controllers import ControllerApi
-from klamm_tools.cli import diagnosis, target
+from klamm_tools.cli import diagnosis, output, target
 from klamm_tools.cli.network import Network, network_of
 from klamm_tools.cli.options import (
     TIMEOUT_S,
@@ -24,6 +24,7 @@ from klamm_tools.cli.options import (
     TimeoutOption,
 )
 from klamm_tools.cli.target import FOREVER_S, WithoutMajority
+from klamm_tools.terminal import ProgressLine, printable
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -57,9 +58,12 @@ class Connection:
     @property
     def without_majority(self) -> WithoutMajority:
         """A command waits for a majority only if the user has chosen its timeout."""
+        return WithoutMajority.FAIL if self._has_default_timeout else WithoutMajority.WAIT
+
+    @property
+    def _has_default_timeout(self) -> bool:
         source = self.context.get_parameter_source("timeout_s")
-        is_default = source is None or source.name == "DEFAULT"
-        return WithoutMajority.FAIL if is_default else WithoutMajority.WAIT
+        return source is None or source.name == "DEFAULT"
 
     @cached_property
     def target(self) -> target.Target:
@@ -126,11 +130,22 @@ class Connection:
         `KafkaClient.run`."""
         brokers = target.brokers(self.network, self.target, self.timeout_s)
 
+        from klamm_tools.admin_client.job import Job
         from klamm_tools.admin_client.kafka_client import KafkaClient
 
-        return KafkaClient.run(
-            brokers.servers, self.timeout_s, brokers.security, work, identity=brokers.identity
-        )
+        job = Job(restarts_timeout=self._has_default_timeout, show=ProgressLine().show)
+        try:
+            return KafkaClient.run(
+                brokers.servers,
+                self.timeout_s,
+                brokers.security,
+                work,
+                identity=brokers.identity,
+                job=job,
+            )
+        finally:
+            if job.unfinished:
+                output.note(printable(job.unfinished))
 
     def for_librdkafka(self) -> tuple[str, LinkSecurity]:
         """The bootstrap servers and the security settings for a producer or consumer.

@@ -13,6 +13,7 @@ from klamm_tools.cli.brokers import broker_json
 from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.options import Output, OutputOption
 from klamm_tools.cli.quorum import recover
+from klamm_tools.terminal import printable
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -144,7 +145,7 @@ def _write_events(events: Iterable[dict[str, Any]], format_: Output) -> None:
         if format_ is Output.JSON:
             output.write_json_line(event)
         else:
-            typer.echo(_line(event))
+            typer.echo(printable(_line(event)))
 
 
 def _line(event: dict[str, Any]) -> str:

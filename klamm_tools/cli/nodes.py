@@ -16,6 +16,7 @@ from klamm.quorum_status.status import Process
 from klamm_tools.cli import output, target
 from klamm_tools.cli.options import DirOption, Output, OutputOption
 from klamm_tools.local_cluster.processes import cluster_file
+from klamm_tools.terminal import record_writer
 
 FOLLOW_POLL_S = 0.1
 """How often `klamm logs --follow` looks for new lines."""
@@ -230,13 +231,15 @@ def logs(
     """
     cluster_dir = target.find_directory(directory)
     name = cluster_file.read(cluster_dir).node(node).name
-    out = sys.stdout.buffer
+    write = record_writer()
     with (cluster_dir / "logs" / f"{name}.log").open("rb") as log:
-        out.writelines(log if tail is None else deque(log, maxlen=tail))
-        out.flush()
+        for line in log if tail is None else deque(log, maxlen=tail):
+            write(line)
+        sys.stdout.buffer.flush()
         while follow:
             time.sleep(FOLLOW_POLL_S)  # Files have no portable notification of changes.
             if os.fstat(log.fileno()).st_size < log.tell():  # The log has been rotated.
                 log.seek(0)
-            out.writelines(log)
-            out.flush()
+            for line in log:
+                write(line)
+            sys.stdout.buffer.flush()

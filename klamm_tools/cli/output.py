@@ -11,6 +11,7 @@ from uuid import UUID
 import typer
 
 from klamm.common.ids import format_uuid
+from klamm_tools.terminal import printable, printable_json, printable_lines
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -26,12 +27,12 @@ _SECRETS = frozenset({"salt", "stored_key", "server_key"})
 
 
 def write_json(value: Json) -> None:
-    typer.echo(json.dumps(value, indent=2, ensure_ascii=False))
+    typer.echo(printable_json(json.dumps(value, indent=2, ensure_ascii=False)))
 
 
 def write_json_line(value: Json) -> None:
     """Write one of several values, in one line."""
-    typer.echo(json.dumps(value, ensure_ascii=False))
+    typer.echo(printable_json(json.dumps(value, ensure_ascii=False)))
 
 
 def write_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
@@ -52,7 +53,7 @@ def write_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> Non
 
 def note(sentence: str) -> None:
     """Write a message to standard error."""
-    typer.echo(sentence, err=True)
+    typer.echo(printable_lines(sentence), err=True)
 
 
 @contextmanager
@@ -141,7 +142,4 @@ def _cell(value: object) -> str:
             text = ",".join(str(item) for item in value)
         case _:
             text = str(value)
-    # Clients choose the names of groups and transactions, which must not control the terminal.
-    return "".join(
-        character if character.isprintable() else ascii(character)[1:-1] for character in text
-    )
+    return printable(text)

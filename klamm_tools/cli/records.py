@@ -13,6 +13,8 @@ from klamm_tools.cli.options import (
     Output,
     OutputOption,
 )
+from klamm_tools.piped_lines import read_lines
+from klamm_tools.terminal import record_writer
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -95,7 +97,7 @@ def produce(
     records: Iterable[tuple[bytes | None, bytes] | Record]
     files = None if from_log is None else PartitionFiles(from_log)
     if files is None:
-        records = _records(sys.stdin.buffer, key_separator)
+        records = _records(read_lines(sys.stdin.buffer.readline, LINE_BYTES_MAX), key_separator)
     else:
         records = files.records()
         config["message.max.bytes"] = STORED_BYTES_MAX
@@ -191,11 +193,13 @@ def consume(
         group=group,
         idle_s=timeout_s,
     )
+    write = record_writer()
     for count, message in enumerate(messages, start=1):
         if format_ is Output.JSON:
             output.write_json_line(_message_json(message))
         else:
-            _write_line(message, key_separator)
+            write(_line(message, key_separator))
+            sys.stdout.buffer.flush()
         if count == max_messages:
             return
 
@@ -205,10 +209,8 @@ def _records(
 ) -> Iterator[tuple[bytes | None, bytes]]:
     """The key and value of each line. A line without the separator has no key."""
     separator = None if key_separator is None else key_separator.encode()
-    for number, line in enumerate(lines, start=1):
+    for line in lines:
         text = line.rstrip(b"\r\n")
-        if len(text) > LINE_BYTES_MAX:
-            raise typer.BadParameter(f"line {number} exceeds {LINE_BYTES_MAX:,} bytes")
         if separator is not None and separator in text:
             key, _, value = text.partition(separator)
             yield key, value
@@ -216,12 +218,9 @@ def _records(
             yield None, text
 
 
-def _write_line(message: "Message", key_separator: str | None) -> None:
-    out = sys.stdout.buffer
-    if key_separator is not None:
-        out.write((message.key() or b"") + key_separator.encode())
-    out.write((message.value() or b"") + b"\n")
-    out.flush()
+def _line(message: "Message", key_separator: str | None) -> bytes:
+    key = b"" if key_separator is None else (message.key() or b"") + key_separator.encode()
+    return key + (message.value() or b"") + b"\n"
 
 
 def _message_json(message: "Message") -> dict[str, Any]:

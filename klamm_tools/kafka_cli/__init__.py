@@ -9,7 +9,8 @@ Each tool is one module, which calls the functions of `klamm_tools.admin_client`
 
     options             the argument parsers, and the options of all tools
     command             runs a tool: its exit status, and its requests to the cluster
-    output              prints tables and errors
+    output              prints lines, tables and errors, with names escaped
+    files               reads JSON and CSV files
     configs_parser      the options of kafka-configs
     group_options       the options that kafka-consumer-groups and kafka-share-groups share
     reset_offsets       --reset-offsets of kafka-consumer-groups

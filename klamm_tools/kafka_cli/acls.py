@@ -21,6 +21,7 @@ from klamm.metadata.access import (
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
+from klamm_tools.kafka_cli.output import say, say_lines
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -71,7 +72,7 @@ def run(arguments: Sequence[str]) -> int:
         else:
             _remove(options, entries_by_pattern)
     except KlammError as error:
-        print(f"Error while executing ACL command: {_error_text(error)}")
+        say_lines(f"Error while executing ACL command: {_error_text(error)}")
         return command.FAILED
     return 0
 
@@ -273,29 +274,23 @@ async def _list(client: "KafkaClient", patterns: Sequence[AclFilter], options: N
     from klamm_tools.admin_client import acls
 
     principals = [_principal(text) for text in options.principal or ()]
-    entries = sorted(
-        {
-            entry
-            for pattern in patterns or [AclFilter()]
-            for entry in await acls.describe(client, pattern)
-        }
-    )
+    entries = sorted(await acls.describe_all(client, patterns or [AclFilter()]))
     if not principals:
         _print_current(entries)
     for principal in principals:
-        print(f"ACLs for principal `{principal}`")
+        say(f"ACLs for principal `{principal}`")
         _print_current([entry for entry in entries if entry.principal == principal])
 
 
 def _print_current(entries: Iterable[AccessControlEntry]) -> None:
     for pattern, pattern_entries in groupby(entries, _pattern_text):
-        print(f"Current ACLs for resource `{pattern}`:")
+        say(f"Current ACLs for resource `{pattern}`:")
         _print_entries(pattern_entries)
-        print()
+        say()
 
 
 def _print_entries(entries: Iterable[AccessControlEntry]) -> None:
-    print("\n".join(f"\t{_entry_text(entry)}" for entry in entries))
+    say(*(f"\t{_entry_text(entry)}" for entry in entries), sep="\n")
 
 
 def _pattern_text(acl: AccessControlEntry | AclFilter) -> str:
@@ -317,19 +312,21 @@ def _entry_text(entry: AccessControlEntry) -> str:
 async def _add(client: "KafkaClient", entries_by_pattern: EntriesByPattern) -> None:
     from klamm_tools.admin_client import acls
 
+    existing = await acls.describe_all(client, list(entries_by_pattern))
+    added = []
     for pattern, entries in entries_by_pattern.items():
-        existing = await acls.describe(client, pattern)
         for entry in entries:
             if entry in existing:
-                print(
+                say(
                     f"Acl (pattern={_pattern_text(entry)}, entry={_entry_text(entry)}) already "
                     "exists."
                 )
         if new := [entry for entry in entries if entry not in existing]:
-            print(f"Adding ACLs for resource `{_pattern_text(pattern)}`:")
+            say(f"Adding ACLs for resource `{_pattern_text(pattern)}`:")
             _print_entries(new)
-            print()
-            await acls.create(client, new)
+            say()
+            added += new
+    await acls.create(client, added)
 
 
 def _remove(options: Namespace, entries_by_pattern: EntriesByPattern) -> None:
@@ -350,14 +347,12 @@ def _confirm(pattern: AclFilter, entries: Sequence[AccessControlEntry]) -> bool:
         ToolError: There is no terminal.
     """
     if entries:
-        print("Are you sure you want to remove ACLs:")
+        say("Are you sure you want to remove ACLs:")
         _print_entries(entries)
-        print(f" from resource filter `{_pattern_text(pattern)}`? (y/n)")
+        say(f" from resource filter `{_pattern_text(pattern)}`? (y/n)")
     else:
         pattern_text = _pattern_text(pattern)
-        print(
-            f"Are you sure you want to delete all ACLs for resource filter `{pattern_text}`? (y/n)"
-        )
+        say(f"Are you sure you want to delete all ACLs for resource filter `{pattern_text}`? (y/n)")
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise ToolError(
             "Cannot ask for confirmation without a terminal: use --force. Nothing was removed."

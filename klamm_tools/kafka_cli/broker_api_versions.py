@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from klamm.common.errors import KlammError
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.options import ToolParser
+from klamm_tools.kafka_cli.output import say, say_lines
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -48,14 +49,14 @@ async def print_versions(client: "KafkaClient") -> None:
                 response = await client.send((broker.host, broker.port), request)
             check(response)
         except TimeoutError:
-            print(f"{node} -> ERROR: no response within {BROKER_TIMEOUT_S:g} s")
+            say(f"{node} -> ERROR: no response within {BROKER_TIMEOUT_S:g} s")
             continue
         except KlammError as error:
-            print(f"{node} -> ERROR: {command.text_of(error)}")
+            say(f"{node} -> ERROR: {command.text_of(error)}")
             continue
         supported = [(api.api_key, api.min_version, api.max_version) for api in response.api_keys]
-        lines = ",\n\t".join(describe(supported))
-        print(f"{node} -> (\n\t{lines}\n)")
+        say(f"{node} -> (")
+        say_lines("\t" + ",\n\t".join(describe(supported)) + "\n)")
 
 
 def describe(supported: Iterable[tuple[int, int, int]]) -> list[str]:

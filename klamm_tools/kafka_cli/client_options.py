@@ -12,6 +12,7 @@ from klamm.config.properties import read_properties
 from klamm.config.sources import ConfigEntry, from_file
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.options import ToolParser, attribute, is_set
+from klamm_tools.kafka_cli.output import say
 
 
 class Renamed(NamedTuple):
@@ -35,7 +36,7 @@ def use_new_names(
             first, second = names if warning == "Option" else reversed(names)
             parser.fail(f"Options --{first} and --{second} cannot be specified together.")
     for old, new in used:
-        print(
+        say(
             f"{warning} --{old} is deprecated and will be removed in a future version. "
             f"Use --{new} instead."
         )

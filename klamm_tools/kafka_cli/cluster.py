@@ -8,6 +8,7 @@ from klamm.common.errors import ApiError
 from klamm_tools.kafka_cli import broker_api_versions, command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import SubcommandParser
+from klamm_tools.kafka_cli.output import say
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -82,7 +83,7 @@ def _check_options(options: Namespace) -> None:
     if options.config is not None:
         if options.command_config is not None:
             raise ToolError("--config and --command-config cannot be specified together.")
-        print(
+        say(
             "Option --config has been deprecated and will be removed in a future version. Use "
             "--command-config instead."
         )
@@ -108,14 +109,14 @@ def _check_options(options: Namespace) -> None:
 async def _print_id(client: "Client") -> None:
     from klamm_tools.admin_client import cluster
 
-    print(f"Cluster ID: {(await cluster.describe(client)).cluster_id}")
+    say(f"Cluster ID: {(await cluster.describe(client)).cluster_id}")
 
 
 async def _unregister(client: "KafkaClient", broker_id: int) -> None:
     from klamm_tools.admin_client import cluster
 
     await cluster.unregister_broker(client, broker_id)
-    print(f"Broker {broker_id} is no longer registered.")
+    say(f"Broker {broker_id} is no longer registered.")
 
 
 async def _list_brokers(client: "KafkaClient", options: Namespace) -> None:
@@ -155,4 +156,4 @@ def _print_endpoints(titles: Sequence[str], rows: Sequence[Sequence[object]], ki
         for index, title in enumerate(titles)
     ]
     for row, last in ((titles, "ENDPOINT_TYPE"), *((row, kind) for row in texts)):
-        print(*(f"{cell:{width}}" for cell, width in zip(row, widths, strict=True)), f"{last:15}")
+        say(*(f"{cell:{width}}" for cell, width in zip(row, widths, strict=True)), f"{last:15}")

@@ -9,9 +9,11 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from klamm.common.errors import CommitUnknownError, KlammError
+from klamm.common import text_files
+from klamm.common.errors import ApiError, CommitUnknownError, KlammError
 from klamm.common.gc_tuning import collect_rarely
 from klamm.common.interrupts import repeat_lost_interrupts
+from klamm_tools.terminal import ProgressLine, printable, printable_lines
 
 if TYPE_CHECKING:
     from klamm.config.security import LinkSecurity
@@ -37,6 +39,10 @@ class ToolError(KlammError):
 
 class UsageError(ToolError):
     """An option is wrong, which only became clear from the cluster's response."""
+
+
+class UnfinishedError(ToolError):
+    """The tool has stopped with work left, and has said what it did."""
 
 
 def main(run: Callable[[Sequence[str]], int]) -> None:
@@ -72,19 +78,24 @@ def run_with_client(
     options: argparse.Namespace,
     work: "Callable[[KafkaClient], Awaitable[T]]",
     limit_s: float | None = None,
+    *,
+    is_total: bool = False,
 ) -> T:
     """Call `work` with a client of the cluster that the options of `add_connection` select.
 
     Args:
         options: The parsed options.
         work: Sends requests.
-        limit_s: For everything together. By default, that of --command-config or TIMEOUT_S.
+        limit_s: For each part of the work. By default, that of --command-config or TIMEOUT_S.
+        is_total: The limit is for everything together.
 
     If it is unknown whether a change was made, this says so, and exits with FAILED.
 
     Raises the other errors of `KafkaClient.run`. Raises ToolError or StartError if
-    --command-config, or a certificate that it names, cannot be used.
+    --command-config, or a certificate that it names, cannot be used. Raises UnfinishedError in
+    place of any error that leaves some of the work undone.
     """
+    from klamm_tools.admin_client.job import Job
     from klamm_tools.admin_client.kafka_client import KafkaClient
 
     timeout_s, security = client_config(options.command_config)
@@ -95,6 +106,7 @@ def run_with_client(
         tls.client_context(security.tls, tls.load(security.tls))
     if limit_s is not None:
         timeout_s = limit_s
+    job = Job(restarts_timeout=not is_total, show=ProgressLine().show)
     try:
         return KafkaClient.run(
             options.bootstrap_server,
@@ -104,12 +116,20 @@ def run_with_client(
             on_unreachable=lambda reason: print_stderr(
                 f"{reason} Waiting {timeout_s:g} s for a broker."
             ),
+            job=job,
         )
     except CommitUnknownError as error:
         # Do not leave this to the tool, which would say that the change failed, and might exit with
         # 0.
         print_stderr(f"Error: {error.with_advice()}")
         sys.exit(FAILED)
+    except KlammError as error:
+        if job.unfinished:
+            raise UnfinishedError(text_of(error)) from error
+        raise
+    finally:
+        if job.unfinished:
+            print_stderr(printable(job.unfinished))
 
 
 def run_with_quorum_client(
@@ -152,28 +172,28 @@ def client_config(path: str | None) -> "tuple[float, LinkSecurity]":
 
 
 def read_text(path: str) -> str:
-    """The text of a file.
+    """The text of a `.properties` file.
 
     Raises:
         ToolError: It cannot be read.
     """
     try:
-        with open(path, encoding="utf-8") as file:
-            return file.read()
-    except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is not a text file"
-        raise ToolError(f"Cannot read {path}: {why}") from error
+        return text_files.read_text(path)
+    except OSError as error:
+        raise ToolError(f"Cannot read {path}: {error.strerror}") from error
 
 
 def text_of(error: Exception) -> str:
     """An error's message, as Kafka's tools print it: without the name of its code."""
-    return str(getattr(error, "message", error))
+    return printable(error.message) if isinstance(error, ApiError) else str(error)
 
 
 def log(level: str, text: str) -> None:
     """Write a line to standard error as Kafka's tools log it. Scripts look for `ERROR`."""
     now = datetime.now(UTC).astimezone()
-    print_stderr(f"[{now:%Y-%m-%d %H:%M:%S},{now.microsecond // 1_000:03}] {level} {text}")
+    print_stderr(
+        f"[{now:%Y-%m-%d %H:%M:%S},{now.microsecond // 1_000:03}] {level} {printable(text)}"
+    )
 
 
 def no_effect(what: str, why: str) -> None:
@@ -229,4 +249,4 @@ def discard_output() -> None:
 
 def print_stderr(sentence: str) -> None:
     """Write a line to standard error."""
-    print(sentence, file=sys.stderr, flush=True)
+    print(printable_lines(sentence), file=sys.stderr, flush=True)  # noqa: T201 - escaped

@@ -23,6 +23,7 @@ from klamm_tools.kafka_cli.configs_parser import (
     Entities,
     parse,
 )
+from klamm_tools.kafka_cli.output import say
 
 if TYPE_CHECKING:
     from klamm.metadata.access import ScramMechanism
@@ -134,9 +135,9 @@ async def _alter(client: "KafkaClient", entities: Entities, options: Namespace) 
 
 def _print_completed(kind: str, name: str) -> None:
     if name == DEFAULT:
-        print(f"Completed updating default config for {kind} in the cluster.")
+        say(f"Completed updating default config for {kind} in the cluster.")
     else:
-        print(f"Completed updating config for {kind[:-1]} {name}.")
+        say(f"Completed updating config for {kind[:-1]} {name}.")
 
 
 async def _alter_configs(
@@ -250,7 +251,7 @@ async def _describe(client: "KafkaClient", entities: Entities, options: Namespac
     if not (names and options.all):
         known = await _names(client, kind)
         if names and names[0] != DEFAULT and names[0] not in known:
-            print(f"The {kind[:-1]} '{names[0]}' doesn't exist and doesn't have dynamic config.")
+            say(f"The {kind[:-1]} '{names[0]}' doesn't exist and doesn't have dynamic config.")
             return
         names = names or known
     await _describe_configs(client, kind, names, include_defaults=options.all)
@@ -279,13 +280,21 @@ async def _describe_configs(
     client: "KafkaClient", kind: str, names: Sequence[str], *, include_defaults: bool
 ) -> None:
     from klamm_tools.admin_client import configs
+    from klamm_tools.admin_client.kafka_client import value_of
 
+    described = {}
+    if kind not in (BROKERS, LOGGERS):  # Each broker describes only itself.
+        resource_type = _resource(kind, "").type
+        described = await configs.describe_all(client, resource_type, names, with_synonyms=True)
     for name in names:
         if name == DEFAULT:
-            print(f"Default configs for {kind} in the cluster are:")
+            say(f"Default configs for {kind} in the cluster are:")
         else:
-            print(f"{'All' if include_defaults else 'Dynamic'} configs for {kind[:-1]} {name} are:")
-        entries = await configs.describe(client, _resource(kind, name), with_synonyms=True)
+            say(f"{'All' if include_defaults else 'Dynamic'} configs for {kind[:-1]} {name} are:")
+        if name in described:
+            entries = value_of(described[name])
+        else:
+            entries = await configs.describe(client, _resource(kind, name), with_synonyms=True)
         source = None if include_defaults else _dynamic_source(kind, name)
         for entry in sorted(entries, key=lambda entry: entry.name):
             if source in (None, entry.config_source):
@@ -300,7 +309,7 @@ def _print_config(entry: "Config") -> None:
         for synonym in entry.synonyms
     ]
     is_sensitive = str(entry.is_sensitive).lower()
-    print(
+    say(
         f"  {entry.name}={_or_null(entry.value)} sensitive={is_sensitive} "
         f"synonyms={{{', '.join(synonyms)}}}"
     )
@@ -344,7 +353,7 @@ async def _describe_clients(client: "KafkaClient", entities: Entities) -> None:
             if kind in names
         )
         limits = sorted(f"{limit.key}={_java_number(limit.value)}" for limit in entry.values)
-        print(f"Quota configs for {entity_text} are {', '.join(limits)}")
+        say(f"Quota configs for {entity_text} are {', '.join(limits)}")
     if entities.types != [USERS] or DEFAULT in entities.names:
         return
     by_user: dict[str, list[str]] = {}
@@ -353,7 +362,7 @@ async def _describe_clients(client: "KafkaClient", entities: Entities) -> None:
         by_user.setdefault(user, []).append(f"{name}=iterations={iterations}")
     for user, credentials in by_user.items():
         credentials_text = ", ".join(credentials)
-        print(f"SCRAM credential configs for user-principal '{user}' are {credentials_text}")
+        say(f"SCRAM credential configs for user-principal '{user}' are {credentials_text}")
 
 
 def _or_null(value: str | None) -> str:

@@ -21,6 +21,7 @@ from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.consumer_loop import ConsumerLoop
 from klamm_tools.kafka_cli.options import ToolParser, is_set
 from klamm_tools.kafka_cli.subscription import REFRESH_MS, Subscription
+from klamm_tools.terminal import record_writer
 
 BATCH_MAX = 1_000
 """Records between two writes to standard output."""
@@ -159,19 +160,19 @@ class _ConsumerLoop(ConsumerLoop[Consumer]):
 
     def show(self, messages: Iterable[Message]) -> None:
         last: dict[tuple[str | None, int | None], Message] = {}
-        out = sys.stdout.buffer
+        write = record_writer()
         try:
             for message in messages:
                 last[message.topic(), message.partition()] = message
                 self.total += 1
                 try:
-                    out.write(self.text_of(message))
+                    write(self.text_of(message))
                 except ToolError as error:
                     if not self.options.skip_message_on_error:
                         raise
                     command.log("ERROR", "Error processing message, skipping this message:")
                     command.print_stderr(str(error))
-            out.flush()
+            sys.stdout.buffer.flush()
         finally:
             for message in last.values():
                 self._store_offset(message)

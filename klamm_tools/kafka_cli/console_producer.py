@@ -9,7 +9,12 @@ from klamm_tools.kafka_cli import client_options, command, line_reader
 from klamm_tools.kafka_cli.client_options import Renamed
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, attribute, is_set
+from klamm_tools.kafka_cli.output import say
 from klamm_tools.kafka_cli.topic_producer import TopicProducer
+from klamm_tools.piped_lines import read_lines
+
+LINE_BYTES_MAX = 100 * 1024 * 1024
+"""The default of a broker's socket.request.max.bytes."""
 
 LINE_READER = "LineMessageReader"
 """The Java class of Kafka's that `line_reader` replaces."""
@@ -110,7 +115,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     parser.require(options, "topic")
     client_options.use_new_names(parser, options, _RENAMED, warning="Warning:")
     if is_set(options, "max-partition-memory-bytes"):
-        print(
+        say(
             "Warning: --max-partition-memory-bytes is deprecated and will be removed in Apache "
             "Kafka 5.0. Use --batch-size instead."
         )
@@ -145,12 +150,10 @@ def _client_properties(options: Namespace) -> list[ConfigEntry]:
 
 def _input() -> Iterator[bytes]:
     """Yield the lines of standard input, with a prompt for each if a person is typing them."""
-    if not (sys.stdin.isatty() and sys.stdout.isatty()):
-        yield from sys.stdin.buffer
-        return
-    while True:
-        print(">", end="", flush=True)
-        line = sys.stdin.buffer.readline()
-        if not line:
-            return
-        yield line
+    is_typed = sys.stdin.isatty() and sys.stdout.isatty()
+    return read_lines(_prompt if is_typed else sys.stdin.buffer.readline, LINE_BYTES_MAX)
+
+
+def _prompt(bytes_max: int) -> bytes:
+    say(">", end="", flush=True)
+    return sys.stdin.buffer.readline(bytes_max)

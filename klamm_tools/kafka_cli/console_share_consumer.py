@@ -13,6 +13,7 @@ from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.consumer_loop import ConsumerLoop
 from klamm_tools.kafka_cli.options import ToolParser
 from klamm_tools.kafka_cli.subscription import POLL_S
+from klamm_tools.terminal import record_writer
 
 NAME = "console-share-consumer"
 """The default group id and client id."""
@@ -104,12 +105,13 @@ class _ConsumerLoop(ConsumerLoop["confluent_kafka.ShareConsumer"]):
         return list(self.client.poll(POLL_S))[:max_records]
 
     def show(self, messages: Iterable[Message]) -> None:
+        write = record_writer()
         acknowledgements = []
         for message in messages:
             self.total += 1
             acknowledge_type = self.options.acknowledge_type
             try:
-                sys.stdout.buffer.write(self.text_of(message))
+                write(self.text_of(message))
             except ToolError as error:
                 if not self.options.reject_message_on_error:
                     raise

@@ -9,7 +9,8 @@ from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command, group_options
 from klamm_tools.kafka_cli.command import ToolError, UsageError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
-from klamm_tools.kafka_cli.output import WIDTH, print_error, print_rows
+from klamm_tools.kafka_cli.output import WIDTH, print_error, print_rows, say
+from klamm_tools.terminal import printable
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.groups import Group, Position
@@ -87,14 +88,11 @@ def run(arguments: Sequence[str]) -> int:
         return 0
     action = next(action for action in ACTIONS if is_set(options, action))
     try:
-        command.run_with_client(
-            options, lambda client: _RUN[action](client, options), options.timeout / 1_000
-        )
+        group_options.run(options, lambda client: _RUN[action](client, options))
     except UsageError as error:
         parser.fail(str(error))
     except KlammError as error:
-        # Kafka's own command also exits with status 0.
-        print_error(f"Executing consumer group command failed due to {command.text_of(error)}")
+        return group_options.report_failure("consumer", error)
     return 0
 
 
@@ -187,9 +185,9 @@ def _validate_regex(text: str) -> None:
         reason = error.args[0]
         reason = reason.decode() if isinstance(reason, bytes) else str(reason)
         reason = reason.partition(":")[0]
-        print(f"The regular expression `{text}` is invalid: {_REGEX_ERRORS.get(reason, reason)}.")
+        say(f"The regular expression `{text}` is invalid: {_REGEX_ERRORS.get(reason, reason)}.")
     else:
-        print(f"The regular expression `{text}` is valid.")
+        say(f"The regular expression `{text}` is valid.")
 
 
 async def _list(client: "KafkaClient", options: Namespace) -> None:
@@ -198,7 +196,7 @@ async def _list(client: "KafkaClient", options: Namespace) -> None:
     listed_groups = await groups.list_groups(client, options.states, options.types)
     if options.state is None and options.type is None:
         for group in listed_groups:
-            print(group.group_id)
+            say(group.group_id)
         return
     width = max([WIDTH, *(len(group.group_id) for group in listed_groups)]) + 10
     rows = [("GROUP", "TYPE", "STATE")]
@@ -212,7 +210,7 @@ async def _list(client: "KafkaClient", options: Namespace) -> None:
             cells.append(f"{kind:20}")
         if options.state is not None:
             cells.append(f"{state:20}")
-        print(*cells)
+        say(*cells)
 
 
 async def _names(client: "KafkaClient", options: Namespace) -> list[str]:
@@ -227,16 +225,21 @@ async def _names(client: "KafkaClient", options: Namespace) -> list[str]:
 async def _describe(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import groups
     from klamm_tools.admin_client.error_descriptions import java_text
+    from klamm_tools.admin_client.kafka_client import value_of
 
     has_offsets = not options.members and options.state is None
     descriptions: list[tuple[Group, list[Position]]] = []
     try:
-        for name in await _names(client, options):
-            with group_options.describing(name, options):
-                if has_offsets:
-                    descriptions.append(await groups.progress(client, name, waits=False))
-                else:
-                    descriptions.append((await groups.describe(client, name), []))
+        names = await _names(client, options)
+        if has_offsets:
+            for name, result in (await groups.progress_of_all(client, names, waits=False)).items():
+                with group_options.describing(name, options):
+                    descriptions.append(value_of(result))
+        else:
+            described = await groups.describe_all(client, names)
+            for name in names:
+                with group_options.describing(name, options):
+                    descriptions.append((value_of(described[name]), []))
     except ApiError as error:
         raise ToolError(java_text(error)) from error
     for group, positions in descriptions:
@@ -255,9 +258,9 @@ def _warn_about_state(group: "Group") -> bool:
     if group.state == "Dead":
         print_error(f"Consumer group '{group.name}' does not exist.")
     elif group.state == "Empty":
-        command.print_stderr(f"\nConsumer group '{group.name}' has no active members.")
+        command.print_stderr(f"\nConsumer group '{printable(group.name)}' has no active members.")
     elif group.state in REBALANCING:
-        command.print_stderr(f"\nWarning: Consumer group '{group.name}' is rebalancing.")
+        command.print_stderr(f"\nWarning: Consumer group '{printable(group.name)}' is rebalancing.")
     return group.state != "Dead"
 
 
@@ -361,23 +364,19 @@ async def _delete(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import groups
     from klamm_tools.admin_client.error_descriptions import java_text
 
-    deleted = []
-    failures = {}
-    for name in await _names(client, options):
-        try:
-            await groups.delete(client, name)
-            deleted.append(f"'{name}'")
-        except ApiError as error:
-            failures[name] = java_text(error)
+    selected = await _names(client, options)
+    errors = await groups.delete_all(client, selected)
+    deleted = [f"'{name}'" for name in selected if name not in errors]
+    failures = {name: java_text(error) for name, error in errors.items()}
     if not failures:
         names = ", ".join(deleted)
-        print(f"Deletion of requested consumer groups ({names}) was successful.")
+        say(f"Deletion of requested consumer groups ({names}) was successful.")
         return
     print_error("Deletion of some consumer groups failed:")
     for name, why in failures.items():
-        print(f"* Group '{name}' could not be deleted due to: {why}")
+        say(f"* Group '{name}' could not be deleted due to: {why}")
     if deleted:
-        print(f"\nThese consumer groups were deleted successfully: {', '.join(deleted)}")
+        say("", f"These consumer groups were deleted successfully: {', '.join(deleted)}", sep="\n")
 
 
 async def _reset(client: "KafkaClient", options: Namespace) -> None:
@@ -405,7 +404,7 @@ async def _delete_offsets(client: "KafkaClient", options: Namespace) -> None:
         results = dict.fromkeys(partitions, error)
     errors = [error for error in results.values() if error is not None]
     if not errors:
-        print(f"Request succeeded for deleting offsets from group {name}.")
+        say(f"Request succeeded for deleting offsets from group {name}.")
     elif errors[0].code in _GROUP_LEVEL_ERRORS:
         print_error(errors[0].message)
     else:

@@ -14,6 +14,7 @@ from klamm_tools.kafka_cli import client_options, clients, command
 from klamm_tools.kafka_cli.client_options import Renamed
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, attribute
+from klamm_tools.kafka_cli.output import say
 from klamm_tools.kafka_cli.record_format import FORMATTERS, PROPERTIES, formatter
 
 if TYPE_CHECKING:  # Old versions of confluent-kafka do not have it.
@@ -171,7 +172,7 @@ class ConsumerLoop(ABC, Generic[Client]):
                 self.client.close()
                 command.print_stderr(f"Processed a total of {self.total} messages")
                 if self.options.enable_systest_events:
-                    print("shutdown_complete")
+                    say("shutdown_complete")
 
     def _receive(self, max_records: int) -> list[Message]:
         """Wait for records. The list is empty if an error or --timeout-ms stops the tool."""

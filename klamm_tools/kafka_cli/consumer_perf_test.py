@@ -15,6 +15,7 @@ from klamm_tools.admin_client.librdkafka import consumer_settings
 from klamm_tools.kafka_cli import client_options, clients, command, consumer_loop
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, attribute, is_set
+from klamm_tools.kafka_cli.output import say
 from klamm_tools.kafka_cli.subscription import Subscription
 
 BYTES_PER_MB = 1024 * 1024
@@ -67,7 +68,7 @@ def run(arguments: Sequence[str]) -> int:
         try:
             if not options.hide_header:
                 first = "time, threadId" if options.show_detailed_stats else "start.time, end.time"
-                print(f"{first}, {_COLUMNS}", flush=True)
+                say(f"{first}, {_COLUMNS}", flush=True)
             _PerfTest(options, consumer, entries).run(signals, errors)
         except KafkaException as error:
             raise ToolError(clients.text_of(error.args[0])) from error
@@ -139,7 +140,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
         parser.fail("Reporting interval must be greater than 0.")
     for old, new in _RENAMED:
         if is_set(options, old):
-            print(f"Warning: --{old} is deprecated. Use --{new} instead.")
+            say(f"Warning: --{old} is deprecated. Use --{new} instead.")
             setattr(options, attribute(new), getattr(options, attribute(old)))
     format_time(options.date_format, datetime.now(UTC))
     parser.warn_without(options, {"reporting-interval": ("show-detailed-stats",)})
@@ -251,7 +252,7 @@ class _PerfTest:
         received_s = now.at_s
         while now.records < options.num_records:
             if now.at_s - received_s > options.timeout / 1_000:
-                print(
+                say(
                     "WARNING: Exiting before consuming the expected number of records: timeout "
                     f"({options.timeout} ms) exceeded. You can use the --timeout option to "
                     "increase the timeout."
@@ -265,10 +266,10 @@ class _PerfTest:
             if records:
                 received_s = now.at_s
             if records and options.show_detailed_stats and now.at_s - reported.at_s >= interval_s:
-                print(f"{self._time_text()}, 0, {columns(reported, now)}", flush=True)
+                say(f"{self._time_text()}, 0, {columns(reported, now)}", flush=True)
                 reported = now
         if not options.show_detailed_stats:
-            print(f"{self._began_at}, {self._time_text()}, {columns(self._began, now)}")
+            say(f"{self._began_at}, {self._time_text()}, {columns(self._began, now)}")
 
     def _time_text(self) -> str:
         return format_time(self._options.date_format, datetime.now(UTC).astimezone())

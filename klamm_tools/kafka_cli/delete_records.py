@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 from klamm.common.errors import ApiError
 from klamm.common.ids import TopicPartition
-from klamm_tools.kafka_cli import command
+from klamm_tools.kafka_cli import command, files
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser
+from klamm_tools.kafka_cli.output import say
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -28,7 +29,7 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     before_offsets = _offsets(options.offset_json_file)
-    print("Executing records delete operation")
+    say("Executing records delete operation")
     command.run_with_client(options, lambda client: _delete(client, before_offsets))
     return 0
 
@@ -50,16 +51,10 @@ def _parse(arguments: Sequence[str]) -> Namespace:
 
 
 def _offsets(path: str) -> "dict[TopicPartition, int]":
-    try:
-        with open(path, encoding="utf-8") as file:
-            content = json.load(file)
-    except OSError as error:
-        raise ToolError(f"Unable to read file {path}") from error
-    except ValueError as error:
-        raise ToolError("The input string is not a valid JSON") from error
+    content = files.parse_json(files.read_data(path))
     _expect(content, dict, "JSON object")
     if (version := content.get("version", VERSION)) != VERSION:
-        raise ToolError(f"Not supported version field value {version}")
+        raise ToolError(f"Not supported version field value {json.dumps(version)}")
     if "partitions" not in content:
         raise ToolError("Missing partitions field")
     _expect(content["partitions"], list, "JSON array")
@@ -78,7 +73,8 @@ def _offsets(path: str) -> "dict[TopicPartition, int]":
 
 
 def _expect(value: object, kind: type[Any], name: str) -> None:
-    if not isinstance(value, kind) or isinstance(value, bool):
+    allowed = files.LONG_RANGE if "Long" in name else files.INTEGER_RANGE
+    if not (files.is_integer(value, allowed) if kind is int else isinstance(value, kind)):
         raise ToolError(f"Expected {name}, received {json.dumps(value)}")
 
 
@@ -87,10 +83,10 @@ async def _delete(client: "KafkaClient", before_offsets: "dict[TopicPartition, i
     from klamm_tools.admin_client.error_descriptions import java_text
 
     deleted = await offsets.delete_records(client, before_offsets)
-    print("Records delete operation completed:")
+    say("Records delete operation completed:")
     for (topic, partition), result in deleted.items():
         if isinstance(result, ApiError):
             text = f"error: {java_text(result)}"
         else:
             text = f"low_watermark: {result}"
-        print(f"partition: {topic}-{partition}\t{text}")
+        say(f"partition: {topic}-{partition}\t{text}")

@@ -10,6 +10,7 @@ from klamm.metadata.features import MAX_LEVELS, METADATA_VERSION, RELEASES
 from klamm_tools.kafka_cli import command, storage
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import SubcommandParser
+from klamm_tools.kafka_cli.output import say
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.quorum import Client
@@ -134,7 +135,7 @@ async def _describe(client: "Client") -> None:
     finalized = {feature.name: feature.max_version_level for feature in response.finalized_features}
     epoch = response.finalized_features_epoch
     for feature in sorted(response.supported_features, key=lambda feature: feature.name):
-        print(
+        say(
             f"Feature: {feature.name}",
             f"SupportedMinVersion: {_level_text(feature.name, feature.min_version)}",
             f"SupportedMaxVersion: {_level_text(feature.name, feature.max_version)}",
@@ -160,8 +161,8 @@ async def _update(client: "Client", levels: dict[str, int], options: Namespace) 
         await cluster.update_features(client, levels, upgrade_type, validate_only=options.dry_run)
     except ApiError as error:
         for name, target in targets.items():
-            print(f"{'Can' if options.dry_run else 'Could'} not {verb} {name}{target}.", end=" ")
-            print(error.message)
+            say(f"{'Can' if options.dry_run else 'Could'} not {verb} {name}{target}.", end=" ")
+            say(error.message)
         raise ToolError(f"{len(levels)} out of {len(levels)} operation(s) failed.") from error
     for name, target in targets.items():
-        print(f"{name} {'can be' if options.dry_run else 'was'} {verb}d{target}.")
+        say(f"{name} {'can be' if options.dry_run else 'was'} {verb}d{target}.")

@@ -10,6 +10,7 @@ from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, is_set, topic_pattern
+from klamm_tools.kafka_cli.output import say
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -144,4 +145,4 @@ async def _print(
                 f"{java_text(offset)}"
             )
         else:
-            print(f"{topic}:{index}:{offset}")
+            say(f"{topic}:{index}:{offset}")

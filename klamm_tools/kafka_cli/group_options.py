@@ -1,12 +1,18 @@
 """The options that `kafka-consumer-groups` and `kafka-share-groups` have in common."""
 
 from argparse import Namespace
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
-from klamm.common.errors import ApiError
+from klamm.common.errors import ApiError, KlammError, UnreachableError
+from klamm_tools.kafka_cli import command
+from klamm_tools.kafka_cli.command import UnfinishedError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
-from klamm_tools.kafka_cli.output import print_error
+from klamm_tools.kafka_cli.output import print_error, say_lines
+
+if TYPE_CHECKING:
+    from klamm_tools.admin_client.kafka_client import KafkaClient
 
 TIMEOUT_MS = 30_000
 
@@ -42,10 +48,23 @@ def add(parser: ToolParser, scenarios: Scenarios) -> None:
     option(
         "--timeout",
         type=int,
-        default=TIMEOUT_MS,
         metavar="MS",
-        help="The timeout. [default: 30000]",
+        help="The timeout for the whole command. [default: 30000 for each part of its work]",
     )
+
+
+def run(options: Namespace, work: "Callable[[KafkaClient], Awaitable[None]]") -> None:
+    """As `command.run_with_client`, with --timeout."""
+    is_total = options.timeout is not None
+    timeout_ms = options.timeout if is_total else TIMEOUT_MS
+    command.run_with_client(options, work, timeout_ms / 1_000, is_total=is_total)
+
+
+def report_failure(kind: str, error: KlammError) -> int:
+    """Print why the command for this kind of groups has failed, and return the exit status. As in
+    Kafka, that is 0 after a refusal, but not if the command has given up."""
+    say_lines(f"\nError: Executing {kind} group command failed due to {command.text_of(error)}")
+    return command.FAILED if isinstance(error, (UnfinishedError, UnreachableError)) else 0
 
 
 def check_available(parser: ToolParser, options: Namespace) -> None:

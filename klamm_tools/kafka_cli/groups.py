@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from klamm.common.errors import KlammError
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.options import ToolParser
+from klamm_tools.kafka_cli.output import say, say_lines
 
 if TYPE_CHECKING:
     from klamm.protocol.messages.list_groups import ListedGroup
@@ -27,7 +28,7 @@ def run(arguments: Sequence[str]) -> int:
     try:
         command.run_with_client(options, lambda client: _list(client, options))
     except KlammError as error:
-        print(f"Error while executing groups command : {command.text_of(error)}")
+        say_lines(f"Error while executing groups command : {command.text_of(error)}")
         return command.FAILED
     return 0
 
@@ -78,6 +79,6 @@ async def _list(client: "KafkaClient", options: Namespace) -> None:
         if _is_wanted(group, options)
     ]
     width = max([_WIDTH, *(len(cell) for row in rows for cell in row)])
-    print(" ".join(f"{title:{width}}" for title in ("GROUP", "TYPE", "PROTOCOL")))
+    say(" ".join(f"{title:{width}}" for title in ("GROUP", "TYPE", "PROTOCOL")))
     for row in rows:
-        print("".join(f"{cell:{width}} " for cell in row))
+        say("".join(f"{cell:{width}} " for cell in row))

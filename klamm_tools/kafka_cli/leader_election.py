@@ -1,15 +1,16 @@
 """`kafka-leader-election`: elect new leaders of partitions."""
 
-import json
 from argparse import Namespace
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
-from klamm_tools.kafka_cli import command
+from klamm_tools.kafka_cli import command, files
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
+from klamm_tools.kafka_cli.output import say
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -79,7 +80,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     if options.topic is None and options.partition is not None:
         raise ToolError("Option partition is only allowed if topic is used")
     if options.admin_config is not None:
-        print(
+        say(
             "Option --admin.config has been deprecated and will be removed in a future version. "
             "Use --command-config instead."
         )
@@ -101,10 +102,8 @@ def _partitions(options: Namespace) -> list[TopicPartition]:
     """
     if options.topic is not None:
         return [TopicPartition(options.topic, options.partition)]
-    try:
-        data = json.loads(command.read_text(options.path_to_json_file))
-    except ValueError as error:
-        raise ToolError("Replica election data is empty") from error
+    text = files.read_data(options.path_to_json_file)
+    data = files.parse_json(text, "Replica election data is empty")
     if not isinstance(data, dict) or "partitions" not in data:
         raise ToolError('Replica election data is missing "partitions" field')
     try:
@@ -112,11 +111,13 @@ def _partitions(options: Namespace) -> list[TopicPartition]:
             TopicPartition(str(partition["topic"]), int(partition["partition"]))
             for partition in data["partitions"]
         ]
-    except (KeyError, TypeError, ValueError) as error:
+        if not all(files.is_integer(index) for _, index in partitions):
+            raise ValueError
+    except (KeyError, TypeError, ValueError, OverflowError) as error:
         raise ToolError(
             'Each of "partitions" must be {"topic": "orders", "partition": 1}'
         ) from error
-    if duplicates := {partition for partition in partitions if partitions.count(partition) > 1}:
+    if duplicates := [partition for partition, count in Counter(partitions).items() if count > 1]:
         names = ", ".join(sorted(map(str, duplicates)))
         raise ToolError(f"Replica election data contains duplicate partitions: [{names}]")
     return partitions
@@ -132,7 +133,7 @@ async def _elect(
     except ApiError as error:
         if error.code is not ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
             raise
-        print("Not authorized to perform leader election")
+        say("Not authorized to perform leader election")
         raise ToolError("Not authorized to perform leader election") from error
 
 
@@ -143,7 +144,7 @@ def _print(results: "dict[TopicPartition, ApiError | None]", kind: str) -> int:
     elected = [str(partition) for partition, error in results.items() if error is None]
     if elected:
         names = ", ".join(elected)
-        print(f"Successfully completed leader election ({kind}) for partitions {names}")
+        say(f"Successfully completed leader election ({kind}) for partitions {names}")
     errors = {partition: error for partition, error in results.items() if error is not None}
     not_needed = [
         str(partition)
@@ -151,10 +152,14 @@ def _print(results: "dict[TopicPartition, ApiError | None]", kind: str) -> int:
         if error.code is ErrorCode.ELECTION_NOT_NEEDED
     ]
     if not_needed:
-        print(f"Valid replica already elected for partitions {', '.join(not_needed)}")
-    failed = {name: error for name, error in errors.items() if str(name) not in not_needed}
+        say(f"Valid replica already elected for partitions {', '.join(not_needed)}")
+    failed = {
+        partition: error
+        for partition, error in errors.items()
+        if error.code is not ErrorCode.ELECTION_NOT_NEEDED
+    }
     for partition, error in failed.items():
-        print(
+        say(
             f"Error completing leader election ({kind}) for partition: {partition}: "
             f"{java_text(error)}"
         )

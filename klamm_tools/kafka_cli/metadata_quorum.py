@@ -10,7 +10,7 @@ from klamm.common.clock import SystemClock
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import SubcommandParser
-from klamm_tools.kafka_cli.output import table
+from klamm_tools.kafka_cli.output import say, say_lines, table
 
 if TYPE_CHECKING:
     from uuid import UUID
@@ -107,9 +107,9 @@ def _describe(options: Namespace) -> None:
         raise ToolError("The option --human-readable is only supported along with --replication")
     quorum = command.run_with_quorum_client(options, describe)
     if options.status:
-        print(status(quorum))
+        say_lines(status(quorum))
     else:
-        print(replication(quorum, SystemClock().wall_ms() if options.human_readable else None))
+        say_lines(replication(quorum, SystemClock().wall_ms() if options.human_readable else None))
 
 
 def status(quorum: "Quorum") -> str:
@@ -206,7 +206,7 @@ def _add(options: Namespace) -> None:
 
         command.run_with_quorum_client(options, add)
     verb = "DRY RUN of adding" if options.dry_run else "Added"
-    print(
+    say(
         f"{verb} controller {node_id} with directory id {format_uuid(directory_id)} and endpoints: "
         f"{', '.join(map(_address, listeners))}"
     )
@@ -290,7 +290,7 @@ def _remove(options: Namespace) -> None:
 
         command.run_with_quorum_client(options, remove)
     verb = "DRY RUN of removing" if options.dry_run else "Removed"
-    print(f"{verb} KRaft controller {node_id} with directory id {text}")
+    say(f"{verb} KRaft controller {node_id} with directory id {text}")
 
 
 _RUN = {"describe": _describe, "add-controller": _add, "remove-controller": _remove}

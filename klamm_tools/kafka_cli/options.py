@@ -11,7 +11,7 @@ import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from klamm_tools.kafka_cli.command import ToolError, no_effect
+from klamm_tools.kafka_cli.command import ToolError, no_effect, print_stderr
 
 KAFKA_VERSION = "4.4.0"
 """The Apache Kafka version whose tools these imitate."""
@@ -145,7 +145,7 @@ class ToolParser(argparse.ArgumentParser):
     def fail(self, message: str) -> NoReturn:
         """Exit because of a usage error. Kafka prints all options after the message, but here the
         message stays the last thing on the screen."""
-        print(f"{message}\n`{self.prog} --help` shows all options.", file=sys.stderr)
+        print_stderr(f"{message}\n`{self.prog} --help` shows all options.")
         sys.exit(1)
 
     def require(self, options: argparse.Namespace, *names: str) -> None:

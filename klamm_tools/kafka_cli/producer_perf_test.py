@@ -12,11 +12,13 @@ from random import Random
 
 from confluent_kafka import KafkaException, Message
 
+from klamm.common import text_files
 from klamm.config.sources import ConfigEntry
-from klamm_tools.kafka_cli import client_options, clients, command
+from klamm_tools.kafka_cli import client_options, clients, command, files
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.line_reader import Record
 from klamm_tools.kafka_cli.options import SubcommandParser, attribute, is_set
+from klamm_tools.kafka_cli.output import say
 from klamm_tools.kafka_cli.topic_producer import POLL_S, TopicProducer
 
 BYTES_PER_MB = 1024 * 1024
@@ -146,7 +148,7 @@ def _check_options(parser: SubcommandParser, options: Namespace) -> None:
         if is_set(options, old):
             if is_set(options, new):
                 parser.error(f"--{new} and --{old} cannot be specified together.")
-            print(
+            say(
                 f"Option --{old} has been deprecated and will be removed in a future version. Use "
                 f"--{new} instead."
             )
@@ -187,6 +189,8 @@ def _records(options: Namespace, random: Random) -> Iterator[Record]:
         values = (random.choice(payloads) for _ in count())
     elif options.payload_monotonic:
         values = (b"%d" % number for number in count())
+    elif options.record_size > files.DATA_BYTES_MAX:
+        raise ToolError(f"--record-size must be at most {files.DATA_BYTES_MAX:,}")
     else:
         values = (random.randbytes(options.record_size).translate(_CAPITALS) for _ in count())
     keys: Iterator[bytes | None] = repeat(None)
@@ -198,16 +202,19 @@ def _records(options: Namespace, random: Random) -> Iterator[Record]:
 
 
 def _read_payloads(path: str, delimiter: str) -> list[bytes]:
-    print(f"Reading payloads from: {Path(path).absolute()}")
+    say(f"Reading payloads from: {Path(path).absolute()}")
     try:
-        payloads = re.split(delimiter, command.read_text(path))
+        text = text_files.decode(text_files.read_bytes(path, files.DATA_BYTES_MAX))
+        payloads = re.split(delimiter, re.sub(r"\r\n?", "\n", text))
+    except OSError as error:
+        raise ToolError(f"Cannot read {path}: {error.strerror}") from error
     except re.error as error:
         raise ToolError(f"--payload-delimiter is an invalid regex: {error}") from None
     if not payloads[-1]:  # After the last delimiter.
         payloads.pop()
     if not payloads:
         raise ToolError("File does not exist or empty file provided.")
-    print(f"Number of records read: {len(payloads)}")
+    say(f"Number of records read: {len(payloads)}")
     return [(payload or "").encode() for payload in payloads]
 
 
@@ -285,7 +292,7 @@ class _PerfTest:
         if self._is_transactional:
             topic_producer.wait_for(topic_producer.producer.init_transactions)
         if options.warmup_records > 0:
-            print(
+            say(
                 f"Warmup first {options.warmup_records} records. Steady state results will print "
                 "after the complete test summary."
             )
@@ -316,9 +323,9 @@ class _PerfTest:
     def print_totals(self) -> None:
         """Call this when all records have their results."""
         now_s = time.monotonic()
-        print(self._total.summary(now_s))
+        say(self._total.summary(now_s))
         if self._steady is not None:
-            print(self._steady.summary(now_s, "steady state records"))
+            say(self._steady.summary(now_s, "steady state records"))
 
     def _commit(self) -> None:
         self._topic_producer.flush()
@@ -337,8 +344,8 @@ class _PerfTest:
                 steady.add(latency_ms, size)
             if (now_s := time.monotonic()) - self._window.began_s >= interval_s:
                 if steady is not None and steady.count <= self._window.count:
-                    print("In steady state.")
-                print(self._window.progress(now_s), flush=True)
+                    say("In steady state.")
+                say(self._window.progress(now_s), flush=True)
                 self._window = Stats(now_s)
 
         return on_success

@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.ids import TopicPartition
-from klamm_tools.kafka_cli import command, reassignment_files
+from klamm_tools.kafka_cli import command, files, reassignment_files
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
+from klamm_tools.kafka_cli.output import say, say_lines
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -57,7 +58,7 @@ def run(arguments: Sequence[str]) -> int:
     except KlammError as error:
         from klamm_tools.admin_client.error_descriptions import java_text
 
-        print(f"Error: {java_text(error) if isinstance(error, ApiError) else error}")
+        say_lines(f"Error: {java_text(error) if isinstance(error, ApiError) else error}")
         return command.FAILED
     return 0
 
@@ -154,7 +155,7 @@ async def _generate(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import reassignments
 
     brokers, topics = reassignment_files.read_topics(
-        command.read_text(options.topics_to_move_json_file), options.broker_list
+        files.read_data(options.topics_to_move_json_file), options.broker_list
     )
     current = await _assignment(client, topics)
     racks = {broker.node_id: broker.rack for broker in (await client.metadata([])).brokers}
@@ -169,9 +170,9 @@ async def _generate(client: "KafkaClient", options: Namespace) -> None:
     start = randrange(max(len(usable), 1))
     proposed = reassignments.propose(current, usable, racks, start)
     dirs = await _log_dirs(client, current)
-    print(f"Current partition replica assignment\n{reassignment_files.encode(current, dirs)}\n")
-    print("Proposed partition reassignment configuration")
-    print(reassignment_files.encode(proposed, {}))
+    say_lines(f"Current partition replica assignment\n{reassignment_files.encode(current, dirs)}\n")
+    say("Proposed partition reassignment configuration")
+    say(reassignment_files.encode(proposed, {}))
 
 
 async def _assignment(
@@ -240,9 +241,9 @@ async def _execute(client: "KafkaClient", options: Namespace) -> None:
         message = f"Unable to find partition: {', '.join(missing)}"
         raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
     current = {partition: topic_assignment[partition] for partition in targets}
-    print("Current partition replica assignment\n")
-    print(reassignment_files.encode(current, await _log_dirs(client, current)))
-    print("\nSave this to use as the --reassignment-json-file option during rollback")
+    say_lines("Current partition replica assignment\n")
+    say(reassignment_files.encode(current, await _log_dirs(client, current)))
+    say_lines("\nSave this to use as the --reassignment-json-file option during rollback")
     await _apply_throttles(client, options, plan, current)
     errors = await reassignments.alter(
         client,
@@ -251,7 +252,7 @@ async def _execute(client: "KafkaClient", options: Namespace) -> None:
     )
     if errors:
         raise ToolError(f"Error reassigning partition(s):\n{_reasons(errors)}")
-    print(
+    say(
         f"Successfully started partition reassignment{_plural(targets)} for "
         f"{','.join(map(str, sorted(targets)))}"
     )
@@ -274,7 +275,7 @@ async def _apply_throttles(
         command.no_effect(
             "--replica-alter-log-dirs-throttle", "Klamm's brokers have one log directory"
         )
-    print(
+    say(
         "Warning: You must run --verify periodically, until the reassignment completes, to ensure "
         "the throttle is removed."
     )
@@ -286,12 +287,12 @@ async def _apply_throttles(
             )
             moves[partition] = Move(sources, frozenset(replicas) - sources)
         await reassignments.throttle_moves(client, moves, options.throttle)
-        print(f"The inter-broker throttle limit was set to {options.throttle} B/s")
+        say(f"The inter-broker throttle limit was set to {options.throttle} B/s")
     if options.replica_alter_log_dirs_throttle is not None:
         rate = options.replica_alter_log_dirs_throttle
         brokers = {replica.broker for replica in plan.log_dirs}
         await reassignments.throttle_log_dir_moves(client, brokers, rate)
-        print(f"The replica-alter-dir throttle limit was set to {rate} B/s")
+        say(f"The replica-alter-dir throttle limit was set to {rate} B/s")
 
 
 async def _move_log_dirs(
@@ -312,7 +313,7 @@ async def _move_log_dirs(
             if error.code is not ErrorCode.REPLICA_NOT_AVAILABLE:
                 raise ToolError(f"Failed to alter dir for {replica}")
         for replica in sorted(pending.keys() - errors.keys(), key=_by_broker):
-            print(
+            say(
                 f"Successfully started moving log directory to {pending.pop(replica)} for replica "
                 f"{replica.topic}-{replica.partition} with broker {replica.broker} "
             )
@@ -339,15 +340,15 @@ async def _verify(client: "KafkaClient", options: Namespace) -> None:
             current[TopicPartition(str(topic.name), partition_data.partition_index)] = (
                 partition_data.replica_nodes
             )
-    print("Status of partition reassignment:")
+    say("Status of partition reassignment:")
     for partition, target in sorted(plan.partitions):
         replicas = current.get(partition, [])
         if partition in ongoing:
-            print(f"Reassignment of partition {partition} is still in progress.")
+            say(f"Reassignment of partition {partition} is still in progress.")
         elif list(replicas) == list(target):
-            print(f"Reassignment of partition {partition} is completed.")
+            say(f"Reassignment of partition {partition} is completed.")
         else:
-            print(
+            say(
                 f"There is no active reassignment of partition {partition}, but replica set is "
                 f"{','.join(map(str, replicas))} rather than {','.join(map(str, target))}."
             )
@@ -356,7 +357,7 @@ async def _verify(client: "KafkaClient", options: Namespace) -> None:
         _log_dir_move_status(replica, plan.log_dirs[replica], dirs.get(replica))
         for replica in sorted(plan.log_dirs, key=_by_broker)
     ]
-    print("\n".join(states))
+    say(*states, sep="\n")
     is_moving = any(log_dirs.future is not None for log_dirs in dirs.values())
     if not ongoing and not is_moving and not options.preserve_throttles:
         await _remove_throttles(client, plan)
@@ -392,12 +393,12 @@ async def _cancel(client: "KafkaClient", options: Namespace) -> None:
             raise ToolError(
                 f"Error cancelling partition reassignment{_plural(errors)} for:\n{_reasons(errors)}"
             )
-        print(
+        say(
             f"Successfully cancelled partition reassignment{_plural(active)} for: "
             f"{','.join(map(str, active))}"
         )
     else:
-        print("None of the specified partition reassignments are active.")
+        say("None of the specified partition reassignments are active.")
     dirs = await reassignments.log_dirs(client, plan.log_dirs)
     moving = {
         replica: log_dirs.current
@@ -407,7 +408,7 @@ async def _cancel(client: "KafkaClient", options: Namespace) -> None:
     if moving:
         await _move_log_dirs(client, moving, options.timeout)
     else:
-        print("None of the specified partition moves are active.", end="")
+        say("None of the specified partition moves are active.", end="")
     if not options.preserve_throttles:
         await _remove_throttles(client, plan)
 
@@ -419,9 +420,9 @@ async def _remove_throttles(client: "KafkaClient", plan: "Plan") -> None:
     brokers = sorted({*live, *(broker for _, replicas in plan.partitions for broker in replicas)})
     topics = sorted({partition.topic for partition, _ in plan.partitions})
     names = ",".join(map(str, brokers))
-    print(f"Clearing broker-level throttles on broker{_plural(brokers)} {names}")
+    say(f"Clearing broker-level throttles on broker{_plural(brokers)} {names}")
     await remove_throttles(client, (), live)
-    print(f"Clearing topic-level throttles on topic{_plural(topics)} {','.join(topics)}")
+    say(f"Clearing topic-level throttles on topic{_plural(topics)} {','.join(topics)}")
     await remove_throttles(client, topics, ())
 
 
@@ -429,7 +430,7 @@ async def _list(client: "KafkaClient", _options: Namespace) -> None:
     from klamm_tools.admin_client.reassignments import ongoing
 
     reassignments = await ongoing(client)
-    print(
+    say(
         "Current partition reassignments:" if reassignments else "No partition reassignments found."
     )
     for partition, reassignment in sorted(reassignments.items()):
@@ -440,11 +441,11 @@ async def _list(client: "KafkaClient", _options: Namespace) -> None:
         ):
             if brokers:
                 text += f" {word}: {','.join(map(str, brokers))}."
-        print(text)
+        say(text)
 
 
 def _plan(options: Namespace) -> "Plan":
-    return reassignment_files.read_plan(command.read_text(options.reassignment_json_file))
+    return reassignment_files.read_plan(files.read_data(options.reassignment_json_file))
 
 
 def _reasons(errors: "Mapping[TopicPartition, ApiError]") -> str:

@@ -3,11 +3,12 @@
 import json
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, get_args
 
 from klamm.common.ids import TopicPartition
 from klamm_tools.admin_client.reassignments import Replica
-from klamm_tools.kafka_cli.command import ToolError
+from klamm_tools.kafka_cli import files
+from klamm_tools.kafka_cli.command import ToolError, log
 
 ANY_LOG_DIR = "any"
 """Lets the broker choose a replica's directory."""
@@ -57,8 +58,10 @@ def read_plan(text: str) -> Plan:
         partition = TopicPartition(
             _field(partition_data, "topic", str), _field(partition_data, "partition", int)
         )
-        replicas: list[int] = _field(partition_data, "replicas", list)
-        dirs = partition_data.get("log_dirs", [ANY_LOG_DIR] * len(replicas))
+        replicas: list[int] = _field(partition_data, "replicas", list[int])
+        dirs = [ANY_LOG_DIR] * len(replicas)
+        if "log_dirs" in partition_data:
+            dirs = _field(partition_data, "log_dirs", list[str])
         if len(dirs) != len(replicas):
             raise ToolError(
                 f"Size of replicas list {replicas} is different from size of log dirs list "
@@ -115,26 +118,31 @@ def encode(
 
 
 def _entries(text: str, name: str) -> list[dict[str, Any]]:
-    try:
-        data = json.loads(text)
-    except ValueError as error:
-        raise ToolError("The input string is not a valid JSON") from error
+    data = files.parse_json(text)
     if not isinstance(data, dict):
         raise ToolError(f'The file must be {{"version": {VERSION}, "{name}": […]}}')
     if data.get("version", VERSION) != VERSION:
-        raise ToolError(f"Not supported version field value {data['version']}")
+        raise ToolError(f"Not supported version field value {json.dumps(data['version'])}")
+    if name not in data:
+        log("WARN", f'The file has no "{name}", so it selects nothing.')
     entries = data.get(name, [])
     if not isinstance(entries, list) or any(not isinstance(entry, dict) for entry in entries):
         raise ToolError(f'"{name}" must be a list of objects')
     return entries
 
 
-def _field(entry: Mapping[str, Any], name: str, kind: type) -> Any:
+def _field(entry: Mapping[str, Any], name: str, kind: Any) -> Any:
     if name not in entry:
         raise ToolError(f"No such field exists: `{name}`")
-    if not isinstance(entry[name], kind):
+    if not _is_valid(entry[name], kind):
         raise ToolError(f'"{name}" is invalid in {json.dumps(entry)}')
     return entry[name]
+
+
+def _is_valid(value: object, kind: Any) -> bool:
+    if item_kinds := get_args(kind):
+        return isinstance(value, list) and all(_is_valid(item, *item_kinds) for item in value)
+    return files.is_integer(value) if kind is int else isinstance(value, kind)
 
 
 def _duplicates(items: Iterable[Item]) -> list[Item]:

@@ -1,157 +1,222 @@
 """`kafka-consumer-groups --reset-offsets`: finds the new offsets, and commits them."""
 
 import csv
+import io
 import re
+import sys
 import time
 from argparse import Namespace
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
 from klamm.config.durations import duration_ms
+from klamm_tools.kafka_cli import files
 from klamm_tools.kafka_cli.command import ToolError, UsageError, log
-from klamm_tools.kafka_cli.output import print_error, print_rows
+from klamm_tools.kafka_cli.output import print_error, print_rows, say
+from klamm_tools.terminal import printable
 
 if TYPE_CHECKING:
+    from klamm_tools.admin_client.groups import Group
     from klamm_tools.admin_client.kafka_client import KafkaClient
 
 _ZONE = re.compile(r"(?:Z|[+-]\d\d:?\d\d)$")
 
 
-async def run(client: "KafkaClient", options: Namespace, names: Iterable[str]) -> None:
+Offsets = dict[TopicPartition, int]
+
+
+async def run(client: "KafkaClient", options: Namespace, names: Collection[str]) -> None:
     """Reset the offsets of these groups as the options say, and print the new ones.
 
     Raises the errors of `klamm_tools.admin_client.groups`; ToolError if an option is wrong.
     """
     from klamm_tools.admin_client import groups
+    from klamm_tools.admin_client.kafka_client import value_of
 
-    offsets_by_group: dict[str, dict[TopicPartition, int]] = {}
+    described = await groups.describe_all(client, names)
+    inactive = []
     for name in names:
-        state = await _state(client, name)
+        state = _state(described[name])
         if state in ("Empty", "Dead"):
-            committed = await groups.fetch_offsets(client, name)
-            current_offsets = {partition: offset for partition, (offset, _) in committed.items()}
-            offsets_by_group[name] = await new_offsets(client, options, name, current_offsets)
-            if options.execute:
-                await groups.commit(client, name, offsets_by_group[name])
+            inactive.append(name)
         else:
             print_error(
                 f"Assignments can only be reset if the group '{name}' is inactive, but the current "
                 f"state is {state}."
             )
-            offsets_by_group[name] = {}
-    print_offsets(options, offsets_by_group)
+    committed = await groups.fetch_all_offsets(client, inactive)
+    current = {
+        name: {partition: offset for partition, (offset, _) in value_of(committed[name]).items()}
+        for name in inactive
+    }
+    planned = await new_offsets(client, options, current) if current else {}
+    if options.execute:
+        await _commit(client, options, planned)
+    print_offsets(options, planned)
 
 
-def print_offsets(
-    options: Namespace, offsets_by_group: "Mapping[str, Mapping[TopicPartition, int]]"
-) -> None:
+async def _commit(client: "KafkaClient", options: Namespace, planned: dict[str, Offsets]) -> None:
+    """Commit the offsets. If that fails halfway, print those that were committed."""
+    from klamm_tools.admin_client import groups
+
+    begun: set[str] = set()
+    done: set[str] = set()
+
+    async def commit(name: str) -> None:
+        begun.add(name)
+        await groups.commit(client, name, planned[name])
+        done.add(name)
+
+    try:
+        await client.job.for_each(planned, "resetting groups", commit)
+    except BaseException:  # Also a timeout, or Ctrl-C.
+        if len(planned) > 1:
+            print_offsets(options, {name: planned[name] for name in planned if name in done})
+            client.job.unfinished = (
+                f"Stopped resetting groups: {len(done):,} of {len(planned):,} are done, and listed "
+                f"on standard output. Check {', '.join(sorted(begun - done))}, which may or "
+                f"may not have been reset. The other {len(planned) - len(begun):,} were not tried."
+            )
+        raise
+
+
+def print_offsets(options: Namespace, offsets_by_group: Mapping[str, Offsets]) -> None:
     """Print the new offsets of groups as a table, or with --export as CSV."""
     rows = [
         (name, topic, partition, offset)
         for name, offsets in offsets_by_group.items()
         for (topic, partition), offset in sorted(offsets.items())
     ]
-    if options.export:
-        has_group = len(options.group or ()) != 1
-        for row in rows:
-            print(*(row if has_group else row[1:]), sep=",")
-        print()
-    else:
+    if not options.export:
         print_rows(("GROUP", "TOPIC", "PARTITION", "NEW-OFFSET"), rows)
+        return
+    if sys.stdout.isatty():  # In a file, --from-file needs the exact names.
+        rows = [(printable(name), topic, index, offset) for name, topic, index, offset in rows]
+    has_group = len(options.group or ()) != 1
+    csv.writer(sys.stdout, lineterminator="\n").writerows(
+        row if has_group else row[1:] for row in rows
+    )
+    say()
 
 
-async def _state(client: "KafkaClient", name: str) -> str:
-    from klamm_tools.admin_client import groups
-
-    try:
-        return (await groups.describe(client, name)).state
-    except ApiError as error:
-        if error.code is ErrorCode.GROUP_ID_NOT_FOUND:
-            return "Dead"
-        raise
+def _state(group: "Group | ApiError") -> str:
+    if not isinstance(group, ApiError):
+        return group.state
+    if group.code is ErrorCode.GROUP_ID_NOT_FOUND:
+        return "Dead"
+    raise group
 
 
 async def new_offsets(
     client: "KafkaClient",
     options: Namespace,
-    name: str,
-    current_offsets: "Mapping[TopicPartition, int | None]",
-) -> "dict[TopicPartition, int]":
-    """The offsets that the options want for a group.
+    current: Mapping[str, Mapping[TopicPartition, int | None]],
+) -> dict[str, Offsets]:
+    """The offsets that the options want for each group. Each partition is looked up once.
 
     Args:
         client: A client of the cluster.
         options: One of the modes in `SCENARIOS`, and the topics.
-        name: The group's id.
-        current_offsets: Its current offsets, with None for assigned partitions that have no offset.
+        current: The offsets of each group, with None for assigned partitions that have no offset.
 
     Raises:
         ToolError: An option is wrong.
     """
+    if options.from_file is not None:
+        plans = _plans(options)
+        for name in current:
+            if name not in plans:
+                print_error(f"No reset plan for group {name} found.")
+        return await _clamp(client, {name: plans.get(name, {}) for name in current})
+    time_ms = _time_ms(options)
+    named = []
+    for text in () if options.all_topics else options.topic:
+        named += await partitions_of(client, text)
+    selected = {
+        name: {partition: offsets.get(partition) for partition in (named or offsets)}
+        for name, offsets in current.items()
+    }
+    if options.to_offset is not None:
+        requested = {
+            name: dict.fromkeys(each, options.to_offset) for name, each in selected.items()
+        }
+        return await _clamp(client, requested)
+    if options.shift_by is not None:
+        requested = {name: _shifted(each, options.shift_by) for name, each in selected.items()}
+        return await _clamp(client, requested)
+    kept = {
+        name: {
+            key: offset for key, offset in each.items() if offset is not None and options.to_current
+        }
+        for name, each in selected.items()
+    }
+    needed = {key for name, each in selected.items() for key in each if key not in kept[name]}
+    found = await _look_up(client, options, needed, time_ms)
+    return {
+        name: {key: found[key] for key in each if key in found} | kept[name]
+        for name, each in selected.items()
+    }
+
+
+def _shifted(offsets: Mapping[TopicPartition, int | None], shift: int) -> Offsets:
+    shifted = {}
+    for partition, offset in offsets.items():
+        if offset is None:
+            raise UsageError(
+                f"Cannot shift offset for partition {partition} since there is no current "
+                "committed offset"
+            )
+        shifted[partition] = offset + shift
+    return shifted
+
+
+async def _look_up(
+    client: "KafkaClient", options: Namespace, partitions: set[TopicPartition], time_ms: int | None
+) -> Offsets:
+    """The offsets at this time, or else at the start or the end of the logs."""
     from klamm_tools.admin_client import offsets
     from klamm_tools.admin_client.offsets import Timestamp
 
-    if options.from_file is not None:
-        plan = _plans(options).get(name)
-        if plan is None:
-            print_error(f"No reset plan for group {name} found.")
-        return await _clamp(client, plan or {})
-    time_ms = _time_ms(options)
-    committed = {
-        partition: offset for partition, offset in current_offsets.items() if offset is not None
-    }
-    if options.all_topics:
-        partitions = list(current_offsets)
-    else:
-        partitions = [
-            partition for text in options.topic for partition in await partitions_of(client, text)
-        ]
-    if options.to_offset is not None:
-        return await _clamp(client, dict.fromkeys(partitions, options.to_offset))
-    if options.shift_by is not None:
-        for topic, partition in partitions:
-            if (topic, partition) not in committed:
-                raise UsageError(
-                    f"Cannot shift offset for partition {topic}-{partition} since there is no "
-                    "current committed offset"
-                )
-        shifted = {partition: committed[partition] + options.shift_by for partition in partitions}
-        return await _clamp(client, shifted)
-    if time_ms is not None:
-        offsets_at_time, without_record = await offsets.at_time(client, partitions, time_ms)
-        for topic, partition in without_record:
-            print(
-                f"\nWarn: Partition {partition} from topic {topic} is empty. Falling back to "
-                "latest known offset."
-            )
-        return offsets_at_time
-    if options.to_earliest:
-        return await offsets.find(client, partitions, Timestamp.EARLIEST)
-    known = committed if options.to_current else {}
-    ends = await offsets.find(client, set(partitions) - known.keys(), Timestamp.LATEST)
-    return ends | {partition: known[partition] for partition in partitions if partition in known}
+    if time_ms is None:
+        timestamp = Timestamp.EARLIEST if options.to_earliest else Timestamp.LATEST
+        return await offsets.find(client, partitions, timestamp)
+    offsets_at_time, without_record = await offsets.at_time(client, partitions, time_ms)
+    for topic, partition in without_record:
+        say()
+        say(
+            f"Warn: Partition {partition} from topic {topic} is empty. Falling back to latest "
+            "known offset."
+        )
+    return offsets_at_time
 
 
-async def _clamp(
-    client: "KafkaClient", requested: "dict[TopicPartition, int]"
-) -> "dict[TopicPartition, int]":
+async def _clamp(client: "KafkaClient", requested: Mapping[str, Offsets]) -> dict[str, Offsets]:
     """These offsets, or the nearest ones in the log, with a warning."""
     from klamm_tools.admin_client import offsets
+    from klamm_tools.admin_client.offsets import Timestamp
 
-    clamped = await offsets.clamp(client, requested)
-    for (topic, partition), offset in clamped.items():
-        old = requested[TopicPartition(topic, partition)]
-        if old != offset:
-            where = "higher than latest" if old > offset else "lower than earliest"
+    partitions = {partition for each in requested.values() for partition in each}
+    starts = await offsets.find(client, partitions, Timestamp.EARLIEST)
+    ends = await offsets.find(client, partitions, Timestamp.LATEST)
+
+    def clamp(partition: TopicPartition, wanted: int) -> int:
+        offset = min(max(wanted, starts[partition]), ends[partition])
+        if offset != wanted:
+            where = "higher than latest" if wanted > offset else "lower than earliest"
             log(
                 "WARN",
-                f"New offset ({old}) is {where} offset for topic partition {topic}-{partition}. "
+                f"New offset ({wanted}) is {where} offset for topic partition {partition}. "
                 f"Value will be set to {offset}.",
             )
-    return clamped
+        return offset
+
+    return {
+        name: {partition: clamp(partition, offset) for partition, offset in each.items()}
+        for name, each in requested.items()
+    }
 
 
 async def partitions_of(client: "KafkaClient", text: str) -> "list[TopicPartition]":
@@ -173,23 +238,24 @@ async def partitions_of(client: "KafkaClient", text: str) -> "list[TopicPartitio
     return [TopicPartition(topic, int(index)) for index in indexes]
 
 
-def _plans(options: Namespace) -> "Mapping[str, dict[TopicPartition, int]]":
+def _plans(options: Namespace) -> dict[str, Offsets]:
     """The offsets for each group in --from-file. Each row has the group, topic, partition and
     offset. The group may be left out if there is only one."""
-    plans: dict[str, dict[TopicPartition, int]] = {}
+    path = options.from_file
+    plans: dict[str, Offsets] = {}
+    rows = csv.reader(io.StringIO(files.read_data(path), newline=""))
     try:
-        with open(options.from_file, encoding="utf-8", newline="") as file:
-            for row in filter(None, csv.reader(file)):
-                if len(row) == 3 and len(options.group or ()) == 1:
-                    row.insert(0, options.group[0])
-                group, topic, partition, offset = row
-                plans.setdefault(group, {})[TopicPartition(topic, int(partition))] = int(offset)
-    except OSError as error:
-        raise ToolError(f"Unable to read file {options.from_file}") from error
-    except ValueError as error:
+        for row in rows:
+            if not "".join(row).strip():
+                continue
+            if len(row) == 3 and len(options.group or ()) == 1:
+                row.insert(0, options.group[0])
+            group, topic, partition, offset = row
+            plans.setdefault(group, {})[TopicPartition(topic.strip(), int(partition))] = int(offset)
+    except (ValueError, csv.Error) as error:
         raise ToolError(
-            f"each row of {options.from_file} must have a topic, a partition and an offset, "
-            f"preceded by the group if there are several groups: {error}"
+            f"line {rows.line_num} of {path} must have a topic, a partition and an offset, "
+            "separated by commas, and preceded by the group if there are several groups"
         ) from error
     return plans
 

@@ -16,6 +16,7 @@ from klamm.common.errors import StartError
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import SubcommandParser
+from klamm_tools.kafka_cli.output import say
 
 if TYPE_CHECKING:
     from klamm.config.settings import Settings
@@ -59,7 +60,7 @@ def run(arguments: Sequence[str]) -> int:
             continue
         has_stopped = True
     if not has_stopped:
-        print("No kafka server to stop")
+        say("No kafka server to stop")
         return command.FAILED
     return 0
 

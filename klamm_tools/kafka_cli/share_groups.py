@@ -9,11 +9,13 @@ from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command, group_options
 from klamm_tools.kafka_cli.command import ToolError, UsageError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
-from klamm_tools.kafka_cli.output import WIDTH, print_error, print_rows
+from klamm_tools.kafka_cli.output import WIDTH, print_error, print_rows, say
+from klamm_tools.terminal import printable
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.groups import Group
     from klamm_tools.admin_client.kafka_client import KafkaClient
+    from klamm_tools.admin_client.share_groups import StartOffset
 
 ACTIONS = ("list", "describe", "delete", "reset-offsets", "delete-offsets")
 
@@ -63,17 +65,14 @@ def run(arguments: Sequence[str]) -> int:
     options = _parse(parser, arguments)
     action = next(action for action in ACTIONS if is_set(options, action))
     try:
-        command.run_with_client(
-            options, lambda client: _RUN[action](client, options), options.timeout / 1_000
-        )
+        group_options.run(options, lambda client: _RUN[action](client, options))
     except UsageError as error:
         parser.fail(str(error))
     except _NotEmptyError as error:
         command.print_stderr(str(error))
         return command.FAILED
     except KlammError as error:
-        # Kafka's own command also exits with status 0.
-        print_error(f"Executing share group command failed due to {command.text_of(error)}")
+        return group_options.report_failure("share", error)
     return 0
 
 
@@ -161,14 +160,14 @@ async def _list(client: "KafkaClient", options: Namespace) -> None:
     listed_groups = await share_groups.list_groups(client, options.states)
     if options.state is None:
         for group in listed_groups:
-            print(group.group_id)
+            say(group.group_id)
         return
     width = max([WIDTH, *(len(group.group_id) for group in listed_groups)])
     for name, state in (
         ("GROUP", "STATE"),
         *((group.group_id, group.group_state) for group in listed_groups),
     ):
-        print(f"{name:{width}} {state}")
+        say(f"{name:{width}} {state}")
 
 
 async def _names(client: "KafkaClient", options: Namespace) -> list[str]:
@@ -183,12 +182,15 @@ async def _names(client: "KafkaClient", options: Namespace) -> list[str]:
 async def _describe(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import share_groups
     from klamm_tools.admin_client.error_descriptions import java_text
+    from klamm_tools.admin_client.kafka_client import value_of
 
     descriptions = []
     try:
-        for name in await _names(client, options):
+        names = await _names(client, options)
+        described = await share_groups.describe_all(client, names)
+        for name in names:
             with group_options.describing(name, options):
-                descriptions.append(await share_groups.describe(client, name))
+                descriptions.append(value_of(described[name]))
     except ApiError as error:
         raise ToolError(java_text(error)) from error
     if options.members:
@@ -198,23 +200,23 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
         for group in descriptions:
             _print_state(group, is_verbose=options.verbose)
     else:
+        starts = await share_groups.offsets_of_all(client, (group.name for group in descriptions))
         for group in descriptions:
             with group_options.describing(group.name, options):
-                await _print_offsets(client, group.name, is_verbose=options.verbose)
+                _print_offsets(group.name, value_of(starts[group.name]), is_verbose=options.verbose)
 
 
 def _note_if_empty(group: "Group") -> None:
     """Print Kafka's notice if the group has no members."""
     if not group.members:
-        command.print_stderr(f"\nShare group '{group.name}' has no active members.")
+        command.print_stderr(f"\nShare group '{printable(group.name)}' has no active members.")
 
 
-async def _print_offsets(client: "KafkaClient", name: str, *, is_verbose: bool) -> None:
-    from klamm_tools.admin_client import share_groups
-
-    starts = await share_groups.offsets(client, name)
+def _print_offsets(
+    name: str, starts: "dict[TopicPartition, StartOffset | None]", *, is_verbose: bool
+) -> None:
     if not starts:
-        print(f"\nShare group '{name}' has no offset information.")
+        say("", f"Share group '{name}' has no offset information.", sep="\n")
         return
     rows = []
     for (topic, partition), start in starts.items():
@@ -271,28 +273,27 @@ async def _delete(client: "KafkaClient", options: Namespace) -> None:
     state_of = {
         group.group_id: group.group_state for group in await share_groups.list_groups(client)
     }
-    deleted: list[str] = []
-    failures: dict[str, str] = {}
-    for name in state_of if options.all_groups else dict.fromkeys(options.group):
-        try:
-            if name not in state_of:
-                message = f"Group '{name}' is not a share group."
-                raise error_of(ErrorCode.GROUP_ID_NOT_FOUND, message)
-            if state_of[name] != "Empty":
-                raise error_of(ErrorCode.NON_EMPTY_GROUP, f"Share group '{name}' is not EMPTY.")
-            await groups.delete(client, name)
-            deleted.append(f"'{name}'")
-        except ApiError as error:
-            failures[name] = java_text(error)
-    names = ", ".join(deleted)
+    selected = list(state_of if options.all_groups else dict.fromkeys(options.group))
+    errors: dict[str, ApiError] = {}
+    for name in selected:
+        if name not in state_of:
+            message = f"Group '{name}' is not a share group."
+            errors[name] = error_of(ErrorCode.GROUP_ID_NOT_FOUND, message)
+        elif state_of[name] != "Empty":
+            errors[name] = error_of(
+                ErrorCode.NON_EMPTY_GROUP, f"Share group '{name}' is not EMPTY."
+            )
+    errors |= await groups.delete_all(client, [name for name in selected if name not in errors])
+    failures = {name: java_text(errors[name]) for name in selected if name in errors}
+    names = ", ".join(f"'{name}'" for name in selected if name not in errors)
     if not failures:
-        print(f"Deletion of requested share groups ({names}) was successful.")
+        say(f"Deletion of requested share groups ({names}) was successful.")
         return
     print_error("Deletion of some share groups failed:")
     for name, why in failures.items():
-        print(f"* Group '{name}' could not be deleted due to: {why}")
-    if deleted:
-        print(f"\nThese share groups were deleted successfully: {names}")
+        say(f"* Group '{name}' could not be deleted due to: {why}")
+    if names:
+        say("", f"These share groups were deleted successfully: {names}", sep="\n")
 
 
 async def _reset(client: "KafkaClient", options: Namespace) -> None:
@@ -309,10 +310,10 @@ async def _reset(client: "KafkaClient", options: Namespace) -> None:
     except ApiError as error:
         if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
             raise
-    new_offsets = await reset_offsets.new_offsets(client, options, name, current_offsets)
+    new_offsets = await reset_offsets.new_offsets(client, options, {name: current_offsets})
     if options.execute:
-        await share_groups.reset(client, name, new_offsets)
-    reset_offsets.print_offsets(options, {name: new_offsets})
+        await share_groups.reset(client, name, new_offsets[name])
+    reset_offsets.print_offsets(options, new_offsets)
 
 
 async def _delete_offsets(client: "KafkaClient", options: Namespace) -> None:

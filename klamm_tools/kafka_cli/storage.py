@@ -27,6 +27,7 @@ from klamm.metadata.features import (
 from klamm_tools.kafka_cli import command, initial_users
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import SubcommandParser, attribute
+from klamm_tools.kafka_cli.output import say
 
 RELEASE = RELEASES[METADATA_VERSION_MAX]
 
@@ -291,10 +292,10 @@ def _format_directories(
             path, cluster_id, node_id, initial_controllers=first_voters, initial_users=first_users
         ).close()
         if path not in formatted:
-            print(f"Formatting metadata directory {path} with {METADATA_VERSION} {RELEASE}.")
+            say(f"Formatting metadata directory {path} with {METADATA_VERSION} {RELEASE}.")
     combined_mode.mark(settings, cluster_id, node_id)
     if len(formatted) == len(directories):
-        print("All of the log directories are already formatted.")
+        say("All of the log directories are already formatted.")
     return 0
 
 
@@ -314,33 +315,33 @@ def _info(options: argparse.Namespace) -> int:
         _print_found("log directory", "log directories", [str(path) for path, _ in formatted])
         meta = formatted[0][1]
         values = meta.encode().decode().splitlines()[:4]
-        print(f"Found metadata: {{{', '.join(sorted(values))}}}\n")
+        say(f"Found metadata: {{{', '.join(sorted(values))}}}", end="\n\n")
     if problems:
         _print_found("problem", "problems", problems)
     return 1 if problems else 0
 
 
 def _print_found(one: str, many: str, lines: Sequence[str]) -> None:
-    print(f"Found {one if len(lines) == 1 else many}:")
-    print(*(f"  {line}" for line in lines), "", sep="\n")
+    say(f"Found {one if len(lines) == 1 else many}:")
+    say(*(f"  {line}" for line in lines), "", sep="\n")
 
 
 def _version_mapping(options: argparse.Namespace) -> int:
     _check_release(options.release_version)
     for name, level in _LEVELS.items():
-        print(f"{name}={level}" + (f" ({RELEASE})" if name == METADATA_VERSION else ""))
+        say(f"{name}={level}" + (f" ({RELEASE})" if name == METADATA_VERSION else ""))
     return 0
 
 
 def _feature_dependencies(options: argparse.Namespace) -> int:
     for feature in options.feature:
         name, level = _feature(feature)
-        print(f"{name}={level} has no dependencies.")
+        say(f"{name}={level} has no dependencies.")
     return 0
 
 
 def _random_uuid(_: argparse.Namespace) -> int:
-    print(random_cluster_id())
+    say(random_cluster_id())
     return 0
 
 

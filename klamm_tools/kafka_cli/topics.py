@@ -1,5 +1,6 @@
 """`kafka-topics`: create, list, describe, alter and delete topics."""
 
+import re
 from argparse import Namespace
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
@@ -8,6 +9,7 @@ from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, is_set, topic_pattern
+from klamm_tools.kafka_cli.output import say, say_lines
 
 if TYPE_CHECKING:
     from klamm.common.ids import TopicPartition
@@ -33,6 +35,8 @@ REPLICATION_FACTOR_MAX = 32_767
 
 _PAGE_SIZE_OPTION = "partition-size-limit-per-response"
 
+_NAME = re.compile(r"[a-zA-Z0-9._-]+")
+
 _COLLISION_WARNING = (
     "WARNING: Due to limitations in metric names, topics with a period ('.') or underscore ('_') "
     "could collide. To avoid issues it is best to use either, but not both."
@@ -49,7 +53,7 @@ def run(arguments: Sequence[str]) -> int:
     try:
         command.run_with_client(options, lambda client: _RUN[action](client, options))
     except KlammError as error:
-        print(f"Error while executing topic command : {command.text_of(error)}")
+        say_lines(f"Error while executing topic command : {command.text_of(error)}")
         return command.FAILED
     return 0
 
@@ -63,7 +67,12 @@ def _parser() -> ToolParser:
     add("--describe", action="store_true", help="Show topics with their partitions and configs.")
     add("--alter", action="store_true", help="Increase the number of partitions.")
     add("--delete", action="store_true", help="Delete topics.")
-    add("--topic", help="The topic; a regular expression except for --create.")
+    add(
+        "--topic",
+        help="The topic; a regular expression except for --create. For --delete and --alter, "
+        "names separated by commas mean exactly those topics, and other expressions "
+        "skip internal topics.",
+    )
     add("--topic-id", metavar="ID", help="The topic to describe.")
     add("--partitions", type=int, metavar="N", help="The number of partitions.")
     add(
@@ -150,7 +159,7 @@ async def _create(client: "KafkaClient", options: Namespace) -> None:
 
     configs = dict(_config(text) for text in options.config or ())
     if "." in options.topic or "_" in options.topic:
-        print(_COLLISION_WARNING)
+        say(_COLLISION_WARNING)
     partitions = options.partitions
     replicas = options.replication_factor
     if replicas is not None and not 1 <= replicas <= REPLICATION_FACTOR_MAX:
@@ -172,7 +181,7 @@ async def _create(client: "KafkaClient", options: Namespace) -> None:
         if error.code is ErrorCode.TOPIC_ALREADY_EXISTS and options.if_not_exists:
             return
         raise
-    print(f"Created topic {options.topic}.")
+    say(f"Created topic {options.topic}.")
 
 
 def _config(text: str) -> tuple[str, str]:
@@ -209,7 +218,7 @@ def _assignment(text: str | None) -> list[list[int]]:
 
 
 async def _list(client: "KafkaClient", options: Namespace) -> None:
-    print("\n".join(await _names(client, options, is_required=False)))
+    say(*await _names(client, options, is_required=False), sep="\n")
 
 
 async def _names(
@@ -219,7 +228,9 @@ async def _names(
     from klamm_tools.admin_client import topics
 
     names = await topics.names(client)
-    if options.topic is not None:
+    if options.delete or options.alter:
+        names = topics_to_change(names, options.topic)
+    elif options.topic is not None:
         pattern = topic_pattern(options.topic)
         names = [name for name in names if pattern.fullmatch(name)]
     if options.exclude_internal:
@@ -227,6 +238,21 @@ async def _names(
     if options.topic and not names and is_required and not options.if_exists:
         raise ToolError(f"Topic '{options.topic}' does not exist as expected")
     return names
+
+
+def topics_to_change(existing: Sequence[str], text: str) -> list[str]:
+    """The topics that --topic selects for a change. In a legal name, a dot is only a dot, and an
+    internal topic is changed only by its name."""
+    pattern = topic_pattern(text)
+    has_brackets = "(" in pattern.pattern or "[" in pattern.pattern
+    alternatives = [pattern.pattern] if has_brackets else pattern.pattern.split("|")
+    named = set(filter(_NAME.fullmatch, alternatives))
+    others = topic_pattern("|".join(each for each in alternatives if each not in named))
+    return [
+        name
+        for name in existing
+        if name in named or (others.fullmatch(name) and name not in INTERNAL)
+    ]
 
 
 async def _alter(client: "KafkaClient", options: Namespace) -> None:
@@ -237,9 +263,13 @@ async def _alter(client: "KafkaClient", options: Namespace) -> None:
     if not assignment:
         await topics.add_partitions(client, dict.fromkeys(names, options.partitions))
         return
+    by_count: dict[int, list[str]] = {}
     for topic in await topics.describe(client, names):
-        new = assignment[len(topic.partitions) :]
-        await topics.add_partitions(client, {str(topic.name): options.partitions}, new)
+        by_count.setdefault(len(topic.partitions), []).append(str(topic.name))
+    for count, alike in by_count.items():
+        await topics.add_partitions(
+            client, dict.fromkeys(alike, options.partitions), assignment[count:]
+        )
 
 
 async def _delete(client: "KafkaClient", options: Namespace) -> None:
@@ -258,22 +288,16 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
         names = await _names(client, options)
     limit = options.partition_size_limit_per_response or topics.PARTITIONS_PER_RESPONSE
     descriptions = await topics.describe(client, names, limit)
-    configs_by_topic = await configs.describe_topics(client, names) if names else {}
-    moves = await _reassignments(client)
+    is_filtered = any(is_set(options, state) for state in STATE_OPTIONS)
+    keys = ["min.insync.replicas"] if is_filtered else None
+    configs_by_topic = await configs.describe_topics(client, names, keys)
+    moves: dict[str, dict[int, OngoingPartitionReassignment]] = {}
+    for (name, partition), move in (await _reassignments(client)).items():
+        moves.setdefault(name, {})[partition] = move
     live = set(await client.brokers())
     for topic in descriptions:
         name = str(topic.name)
-        _print_topic(
-            topic,
-            {
-                partition: move
-                for (move_topic, partition), move in moves.items()
-                if move_topic == name
-            },
-            configs_by_topic[name],
-            live,
-            options,
-        )
+        _print_topic(topic, moves.get(name, {}), configs_by_topic[name], live, options)
 
 
 async def _reassignments(
@@ -323,7 +347,7 @@ def _print_topic(
     is_filtered = any(is_set(options, state) for state in STATE_OPTIONS)
     if not is_filtered and (overrides or not options.topics_with_overrides):
         first = partitions[0]
-        print(
+        say(
             f"Topic: {topic.name}",
             f"TopicId: {format_uuid(topic.topic_id)}",
             f"PartitionCount: {len(partitions)}",
@@ -384,7 +408,7 @@ def _print_partition(
         cells.append(f"Removing Replicas: {_ids(move.removing_replicas)}")
     cells.append(f"Elr: {_ids(partition.eligible_leader_replicas)}")
     cells.append(f"LastKnownElr: {_ids(partition.last_known_elr)}")
-    print("", *cells, sep="\t")
+    say("", *cells, sep="\t")
 
 
 def _ids(brokers: "Sequence[int] | None") -> str:

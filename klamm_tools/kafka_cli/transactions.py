@@ -10,7 +10,7 @@ from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import KAFKA_VERSION, SubcommandParser, is_set
-from klamm_tools.kafka_cli.output import table
+from klamm_tools.kafka_cli.output import say_lines, table
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import Address, KafkaClient
@@ -168,7 +168,7 @@ async def _list(client: "KafkaClient", options: Namespace) -> None:
     listings = await transactions.list_transactions(
         client, duration_ms=options.duration_filter, pattern=options.transactional_id_pattern
     )
-    print(table(("TransactionalId", "Coordinator", "ProducerId", "TransactionState"), listings))
+    say_lines(table(("TransactionalId", "Coordinator", "ProducerId", "TransactionState"), listings))
 
 
 async def _describe(client: "KafkaClient", options: Namespace) -> None:
@@ -193,7 +193,7 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
         *times,
         ",".join(partitions),
     )
-    print(table(TRANSACTION_COLUMNS, [row]))
+    say_lines(table(TRANSACTION_COLUMNS, [row]))
 
 
 async def _describe_producers(client: "KafkaClient", options: Namespace) -> None:
@@ -213,7 +213,7 @@ async def _describe_producers(client: "KafkaClient", options: Namespace) -> None
         )
         for producer in producers
     ]
-    print(table(PRODUCER_COLUMNS, rows))
+    say_lines(table(PRODUCER_COLUMNS, rows))
 
 
 async def _abort(client: "KafkaClient", options: Namespace) -> None:
@@ -260,7 +260,7 @@ async def _find_hanging(client: "KafkaClient", options: Namespace) -> None:
         )
         for transaction in hanging
     ]
-    print(table(HANGING_COLUMNS, rows))
+    say_lines(table(HANGING_COLUMNS, rows))
 
 
 async def _partitions(client: "KafkaClient", options: Namespace) -> "list[TopicPartition]":

@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import json
 import os
+import shlex
 import signal
 import socket
 import sys
@@ -251,7 +252,8 @@ def send_command(
                 on_progress(str(response["waits_for"]))
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise NoSupervisorError(
-            f"No cluster is running in {directory}: start it with `klamm up --dir {directory}`."
+            f"No cluster is running in {directory}: start it with "
+            f"`klamm up --dir {shlex.quote(str(directory))}`."
         ) from error
     if not response["ok"]:
         raise CommandError(str(response["error"]))

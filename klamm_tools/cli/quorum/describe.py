@@ -12,6 +12,7 @@ from klamm.config.listeners import format_address
 from klamm.quorum_status import wording
 from klamm.quorum_status.status import QuorumState, QuorumStatus
 from klamm_tools.admin_client.controllers import ControllerApi
+from klamm_tools.admin_client.health_wording import controller_notes
 from klamm_tools.cli import diagnosis, output
 from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.options import Output, OutputOption
@@ -134,8 +135,8 @@ def _write_controllers(status: QuorumStatus) -> None:
     voter_count = len(status.voters)
     if status.can_lose is not None and (status.healthy_count < voter_count or not status.can_lose):
         typer.echo(f"Controllers: {wording.tolerance(voter_count, status.healthy_count)}.")
-    for note in wording.notes(status):
-        typer.echo(wording.sentence(note))
+    for note in controller_notes(status):
+        typer.echo(note)
 
 
 @app.command("transfer")

@@ -4,6 +4,7 @@ DIR/server.properties    its configuration, with the controller as the only vote
 DIR/data                 its formatted data directory
 """
 
+import shlex
 import socket
 from collections.abc import Mapping
 from pathlib import Path
@@ -70,7 +71,7 @@ def create(
         ) from error
     return (
         f"{directory} is formatted: controller-{node_id} of cluster {config.cluster_id}, "
-        f"at {address}.\nStart it:  kafka-server-start {path}"
+        f"at {address}.\nStart it:  kafka-server-start {shlex.quote(str(path))}"
     )
 
 

@@ -584,7 +584,7 @@ def _check_no_orphans(layout: ClusterLayout) -> None:
     if orphans:
         raise StartError(
             f"Nodes from {layout.directory} are still running: {', '.join(orphans)}; stop them "
-            f"with `klamm down --dir {layout.directory}`."
+            f"with `klamm down --dir {shlex.quote(str(layout.directory))}`."
         )
 
 

@@ -7,6 +7,7 @@ first.
 import contextlib
 import fcntl
 import os
+import shlex
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -110,7 +111,8 @@ def is_running(directory: Path) -> bool:
 def already_running(directory: Path) -> StartError:
     """The error for an attempt to start a cluster that is running."""
     return StartError(
-        f"A cluster is already running in {directory}; stop it with `klamm down --dir {directory}`."
+        f"A cluster is already running in {directory}; stop it with "
+        f"`klamm down --dir {shlex.quote(str(directory))}`."
     )
 
 

@@ -1,6 +1,8 @@
 """`--describe --all-groups` reports every group, whatever clients have stored in one of them."""
 
+import re
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,6 +15,7 @@ from klamm_tools.admin_client.kafka_client import KafkaClient, error_of
 from klamm_tools.kafka_cli import consumer_groups as consumer_groups_tool
 from klamm_tools.kafka_cli import share_groups as share_groups_tool
 from klamm_tools.testing import Cluster
+from tests.process.commands import kafka_command, klamm, run_kafka_command
 from tests.process.raw_broker import RawBroker
 from tests.unit.broker.api.asking import message
 
@@ -119,9 +122,9 @@ def test_a_share_group_with_a_negative_start_offset(
 @pytest.mark.parametrize(
     ("tool", "module", "function", "create"),
     [
-        (consumer_groups_tool, groups, "describe", commit),
-        (share_groups_tool, share_groups, "describe", set_start_offset),
-        (share_groups_tool, share_groups, "offsets", set_start_offset),
+        (consumer_groups_tool, groups, "describe_all", commit),
+        (share_groups_tool, share_groups, "describe_all", set_start_offset),
+        (share_groups_tool, share_groups, "offsets_of_all", set_start_offset),
     ],
 )
 def test_an_error_for_one_group_does_not_hide_the_others(
@@ -135,10 +138,9 @@ def test_an_error_for_one_group_does_not_hide_the_others(
 ) -> None:
     real = getattr(module, function)
 
-    async def fail_for_one(client: KafkaClient, name: str) -> Any:
-        if name == "odd":
-            raise error_of(ErrorCode.UNKNOWN_SERVER_ERROR, "out of order")
-        return await real(client, name)
+    async def fail_for_one(client: KafkaClient, names: list[str]) -> Any:
+        error = error_of(ErrorCode.UNKNOWN_SERVER_ERROR, "out of order")
+        return await real(client, names) | {"odd": error}
 
     kafka.create_topic("orders")
     create(kafka, "odd", 0)
@@ -149,3 +151,81 @@ def test_an_error_for_one_group_does_not_hide_the_others(
     assert error.startswith("Error: Group 'odd' could not be described due to: ")
     assert error.endswith("out of order")
     assert [line for line in lines if line.startswith("shop orders 0 0 0")]
+
+
+HOSTILE = 'shop,"\x1b]0;title\x07\x9b0m\nforged'
+
+
+def test_no_name_controls_the_terminal(kafka: Cluster) -> None:
+    kafka.create_topic("orders")
+    commit(kafka, HOSTILE, 0)
+    set_start_offset(kafka, f"{HOSTILE}-queue", 0)
+    kafka.configure_group(HOSTILE, consumer_session_timeout_ms=50_000)
+    servers = ("--bootstrap-server", kafka.bootstrap_servers)
+    quota = ("--alter", "--add-config", "producer_byte_rate=1000000", "--client", HOSTILE)
+    outputs = [kafka_command("kafka-configs", *servers, *quota)]
+    for words in ("events", "events -o json", "metadata dump", "metadata dump -o json"):
+        _, out, err = klamm(*words.split(), "--controller", kafka.controller_addresses[0])
+        outputs.append(out + err)
+    for line in (
+        "kafka-groups --list",
+        "kafka-configs --describe --entity-type groups",
+        "kafka-configs --describe --entity-type clients",
+        "kafka-consumer-groups --reset-offsets --all-groups --all-topics --to-latest --dry-run",
+        *(
+            f"kafka-{kind}-groups {words}"
+            for kind in ("consumer", "share")
+            for words in (
+                "--list",
+                "--list --state",
+                "--describe --all-groups",
+                "--describe --all-groups --state",
+                "--describe --all-groups --members",
+                "--delete --all-groups",
+            )
+        ),
+    ):
+        _, out, err = run_kafka_command(*line.split(), *servers)
+        outputs.append(out + err)
+    for output in outputs:
+        assert "forged" in output
+        assert not re.search("[\x1b\x07\x9b]|\nforged", output), output
+
+
+def test_exported_offsets_keep_an_odd_name(kafka: Cluster, tmp_path: Path) -> None:
+    kafka.create_topic("orders")
+    kafka.produce("orders", "an apple", "a plum")
+    commit(kafka, HOSTILE, 1)
+    reset = ["kafka-consumer-groups", "--bootstrap-server", kafka.bootstrap_servers]
+    reset += ("--reset-offsets", "--all-groups")
+    export = (*reset, "--all-topics", "--to-current", "--dry-run", "--export")
+    exported = kafka_command(*export)
+    (tmp_path / "offsets.csv").write_text(exported)
+    commit(kafka, HOSTILE, 2)
+    kafka_command(*reset, "--from-file", str(tmp_path / "offsets.csv"), "--execute")
+    assert kafka_command(*export) == exported
+    assert ",orders,0,1" in exported
+
+
+def test_a_reset_that_stops_says_which_groups_it_has_reset(kafka: Cluster) -> None:
+    kafka.create_topic("orders")
+    for name in ("a", "b", "c"):
+        commit(kafka, name, 0)
+    servers = ("--bootstrap-server", kafka.bootstrap_servers)
+    reset = ("--reset-offsets", "--all-groups", "--all-topics", "--to-latest", "--execute")
+    kafka.fault("OffsetCommit", then="GROUP_AUTHORIZATION_FAILED", group="b")
+    status, out, err = run_kafka_command("kafka-consumer-groups", *servers, *reset)
+    assert status == 1
+    assert re.findall(r"^(\w) +orders", out, re.MULTILINE) == ["a", "c"]
+    assert "2 of 3 are done, and listed on standard output. Check b," in err
+
+
+def test_a_fault_delays_a_request_for_many_groups_only_once(kafka: Cluster) -> None:
+    kafka.create_topic("orders")
+    for name in ("a", "b", "c"):
+        commit(kafka, name, 0)
+    late = kafka.fault("DescribeGroups", then="response late", delay_ms=1, times=2)
+    describe = ("--describe", "--all-groups", "--bootstrap-server", kafka.bootstrap_servers)
+    for count in (1, 2):
+        kafka_command("kafka-consumer-groups", *describe)
+        assert late.hits == count

@@ -35,7 +35,7 @@ async def results(one: OneBroker, key: ApiKey, rows: list[Any], **fields: Any) -
 
 
 async def create(one: OneBroker, names: list[str], configs: int = 0, **fields: Any) -> list[Any]:
-    keys = ("retention.ms", "retention.bytes", "segment.ms", "flush.ms", "flush.messages")
+    keys = ["retention.ms", "retention.bytes", "segment.ms", "flush.ms", "flush.messages"]
     keys += (
         "delete.retention.ms",
         "file.delete.delay.ms",

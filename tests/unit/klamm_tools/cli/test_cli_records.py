@@ -3,12 +3,11 @@
 from unittest.mock import Mock
 
 import pytest
-import typer
 from confluent_kafka import KafkaError, Message
 
 from klamm.common.errors import CommandError, UnreachableError
 from klamm_tools.admin_client import producer_consumer
-from klamm_tools.cli.records import LINE_BYTES_MAX, _message_json, _records
+from klamm_tools.cli.records import _message_json, _records
 
 
 @pytest.mark.parametrize(
@@ -27,11 +26,6 @@ def test_a_line_becomes_a_record(
     line: bytes, separator: str | None, record: tuple[bytes | None, bytes]
 ) -> None:
     assert list(_records([line], separator)) == [record]
-
-
-def test_the_error_for_a_too_long_line_has_its_number() -> None:
-    with pytest.raises(typer.BadParameter, match="line 2 exceeds"):
-        list(_records([b"a\n", b"x" * (LINE_BYTES_MAX + 1)], None))
 
 
 def test_the_messages_for_errors_of_clients() -> None:

@@ -94,7 +94,7 @@ def test_an_option_has_an_effect_or_is_refused_or_warned_of(
 REACHED = 99
 
 
-def _reach(*_: object) -> None:
+def _reach(*_: object, **__: object) -> None:
     """In place of the requests to the cluster."""
     raise SystemExit(REACHED)
 
