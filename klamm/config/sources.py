@@ -27,7 +27,7 @@ _NOT_SETTINGS = re.compile(
     # Variables that Kubernetes sets in each pod for services named kafka, kafka-1, klamm, …
     r"|.+_SERVICE_(HOST|PORT.*)|.+_PORT_\d+_(TCP|UDP).*"
     # Variables of Klamm that are not configuration keys.
-    "|KLAMM_STATE_DIR|KLAMM_GRPC_PROXY"
+    "|KLAMM_ADVERTISED_HOST|KLAMM_COMMAND_CONFIG|KLAMM_STATE_DIR|KLAMM_GRPC_PROXY"
 )
 _SERVICE_ADDRESS = re.compile(r"(tcp|udp)://.*")
 """Also set by Kubernetes: KAFKA_PORT=tcp://10.0.0.1:9092."""

@@ -14,6 +14,7 @@ from klamm_tools.cli import target
 from klamm_tools.cli.network import Network, network_of
 from klamm_tools.cli.options import (
     TIMEOUT_S,
+    CommandConfigOption,
     ControllerOption,
     DirOption,
     TimeoutOption,
@@ -48,6 +49,7 @@ def console(
     ] = None,
     directory: DirOption = None,
     controller: ControllerOption = None,
+    command_config: CommandConfigOption = None,
     timeout: TimeoutOption = TIMEOUT_S,
 ) -> None:
     """Serve the web console, a live view of the cluster, until Ctrl-C.
@@ -64,7 +66,7 @@ def console(
     from klamm.rpc.transport import Transport
     from klamm_tools.http import listening
 
-    cluster = target.find(directory, controller, None)
+    cluster = target.find(directory, controller, None, command_config)
     brokers = _find_brokers(network_of(context), cluster, timeout)
     listener = listening.listen(host, port, allow_read_only=cluster.directory is None)
     if cluster.security != PLAIN_TEXT or brokers.are_secured:

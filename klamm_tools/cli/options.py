@@ -38,6 +38,7 @@ CommandConfigOption = Annotated[
     typer.Option(
         "--command-config",
         metavar="FILE",
+        envvar="KLAMM_COMMAND_CONFIG",
         help="A Kafka client configuration file: security.protocol, ssl.…, sasl.…",
     ),
 ]

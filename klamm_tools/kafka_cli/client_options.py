@@ -49,7 +49,7 @@ def client_properties(options: Namespace) -> list[ConfigEntry]:
     Raises:
         ToolError: A file cannot be read.
     """
-    path = options.command_config
+    path = command.command_config(options)
     file_entries = () if path is None else from_file(path, command.read_text(path))
     overrides = _pairs(options.command_property)
     return [

@@ -98,7 +98,7 @@ def run_with_client(
     from klamm_tools.admin_client.job import Job
     from klamm_tools.admin_client.kafka_client import KafkaClient
 
-    timeout_s, security = client_config(options.command_config)
+    timeout_s, security = client_config(command_config(options))
     if security.tls is not None:
         from klamm.security import tls
 
@@ -141,11 +141,16 @@ def run_with_quorum_client(
 
     from klamm_tools.admin_client.quorum_by_grpc import GrpcQuorumClient  # gRPC is slow to import.
 
-    timeout_s, security = client_config(options.command_config)
+    timeout_s, security = client_config(command_config(options))
     try:
         return GrpcQuorumClient.run(options.bootstrap_controller, timeout_s, security, work)
     except CommitUnknownError as error:
         raise ToolError(f"Error: {error.with_advice()}") from error
+
+
+def command_config(options: argparse.Namespace) -> str | None:
+    """The file of --command-config, or else that of the environment, as for `klamm`."""
+    return options.command_config or os.environ.get("KLAMM_COMMAND_CONFIG") or None
 
 
 def client_config(path: str | None) -> "tuple[float, LinkSecurity]":

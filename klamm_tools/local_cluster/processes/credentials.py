@@ -1,11 +1,13 @@
 """Creates the certificates of a local cluster with TLS, and the settings of its clients."""
 
 import ssl
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 from klamm.common.errors import StartError
 from klamm.common.private_files import replace_file
+from klamm.common.text_files import read_text
 from klamm.config.client import client_security
 from klamm.config.security import PLAIN_TEXT, LinkSecurity
 from klamm_tools.local_cluster.processes.certificate_authority import Authority, Certificate
@@ -53,6 +55,11 @@ def authority_file(directory: Path) -> Path:
     return directory / _DIRECTORY / "authority.pem"
 
 
+def admin_file(directory: Path) -> Path:
+    """The administrator's key and certificate."""
+    return directory / _DIRECTORY / "admin.pem"
+
+
 def tls_without_identity(directory: Path) -> ssl.SSLContext:
     """TLS for connections to a node without a client certificate."""
     return ssl.create_default_context(cafile=authority_file(directory))
@@ -76,10 +83,9 @@ def read_client_security(path: Path) -> LinkSecurity:
         StartError.
     """
     try:
-        return client_security(str(path), path.read_text())
-    except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is not a text file"
-        raise StartError(f"Cannot read {path}: {why}.") from error
+        return client_security(str(path), read_text(path))
+    except OSError as error:
+        raise StartError(f"Cannot read {path}: {error.strerror}.") from error
 
 
 def client_settings(directory: Path, bootstrap_servers: str) -> Mapping[str, str]:
@@ -91,7 +97,7 @@ def client_settings(directory: Path, bootstrap_servers: str) -> Mapping[str, str
 
 def tls_client_settings(directory: Path, bootstrap_servers: str) -> dict[str, str]:
     """`client_settings` for a cluster that has TLS. Reads no file."""
-    admin = str(directory / _DIRECTORY / "admin.pem")
+    admin = str(admin_file(directory))
     return {
         "bootstrap.servers": bootstrap_servers,
         "security.protocol": "ssl",
@@ -107,14 +113,9 @@ def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> No
     Raises:
         StartError: A file cannot be written.
     """
-    security_dir = directory / _DIRECTORY
-    try:
-        security_dir.mkdir(mode=0o700, exist_ok=True)
-        authority = _authority(security_dir)
-        _write_store(security_dir / "admin.pem", authority.issue(ADMIN))
-        for node in nodes:
-            _write_store(security_dir / f"{node}.pem", authority.issue(NODE, HOSTS))
-        admin = str(security_dir / "admin.pem")
+    with writing(directory):
+        issue_certificates(directory, nodes)
+        admin = str(admin_file(directory))
         java_settings = {
             "bootstrap.servers": bootstrap_servers,
             "security.protocol": "SSL",
@@ -123,10 +124,27 @@ def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> No
             "ssl.keystore.type": "PEM",
             "ssl.keystore.location": admin,
         }
-        _write_properties(directory / CLIENT_NAME, java_settings)
-        _write_properties(
-            directory / LIBRDKAFKA_NAME, client_settings(directory, bootstrap_servers)
-        )
+        write_properties(directory / CLIENT_NAME, java_settings)
+        write_properties(directory / LIBRDKAFKA_NAME, client_settings(directory, bootstrap_servers))
+
+
+def issue_certificates(directory: Path, nodes: tuple[str, ...], hosts: Iterable[str] = ()) -> None:
+    """Create new certificates for these nodes, which are also known as `hosts`, and for the
+    administrator. Call this within `writing`."""
+    security_dir = directory / _DIRECTORY
+    security_dir.mkdir(mode=0o700, exist_ok=True)
+    authority = _authority(security_dir)
+    _write_store(admin_file(directory), authority.issue(ADMIN))
+    for node in nodes:
+        _write_store(security_dir / f"{node}.pem", authority.issue(NODE, (*HOSTS, *hosts)))
+
+
+@contextmanager
+def writing(directory: Path) -> Iterator[None]:
+    """Turn the errors of a block that writes credentials into StartError."""
+    security_dir = directory / _DIRECTORY
+    try:
+        yield
     except OSError as error:
         raise StartError(f"Cannot write {error.filename}: {error.strerror}.") from error
     except ValueError as error:
@@ -154,7 +172,9 @@ def _write_store(path: Path, issued: Certificate) -> None:
     replace_file(path, issued.key + issued.certificate)
 
 
-def _write_properties(path: Path, keys: Mapping[str, str]) -> None:
+def write_properties(path: Path, keys: Mapping[str, str]) -> None:
+    """Write a client's settings, for their owner only."""
     head = "# Client settings for this cluster's administrator. Overwritten at each start.\n"
-    lines = (f"{key}={value.replace(chr(92), chr(92) * 2)}\n" for key, value in keys.items())
+    escapes = str.maketrans({"\\": r"\\", "\n": r"\n"})
+    lines = (f"{key}={value.translate(escapes)}\n" for key, value in keys.items())
     replace_file(path, (head + "".join(lines)).encode())

@@ -20,6 +20,7 @@ from klamm_tools.kafka_cli import (
     reset_offsets,
 )
 from klamm_tools.kafka_cli.command import ToolError
+from klamm_tools.local_cluster.processes.credentials import read_client_security
 from tests.unit.klamm.security.authorities import ROOT, issue, write
 
 ENCODINGS = ["utf-8-sig", "utf-16-le", "utf-16-be", "latin-1"]
@@ -57,12 +58,13 @@ def saved(text: str, encoding: str) -> bytes:
         (read_file, "ssl.key.password=pä$$wörd!\n"),
         (lambda path: client_options.tool_properties(str(path), (), ["a"]), "a=pä$$wörd!\n"),
         (lambda path: str(RealMachine().read(str(path))).split(), 'KafkaServer { a="ä";\n};'),
+        (read_client_security, "security.protocol=SSL\nssl.key.password=ä\n"),
         (offsets, 'grün,t,0,5\n  \n"a,b",t,1,6\n'),
         (elections, PARTITIONS),
         (plan, PARTITIONS),
         (deletions, PARTITIONS),
     ],
-    ids=["node", "client", "jaas", "offsets", "elections", "plan", "deletions"],
+    ids=["node", "client", "jaas", "klamm", "offsets", "elections", "plan", "deletions"],
 )
 def test_encodings(
     read: Callable[[Path], object], text: str, encoding: str, tmp_path: Path
