@@ -24,10 +24,10 @@ done
 
 # A new named volume gets the owner of the directory at which it is mounted.
 data=$(/opt/klamm/bin/python -c 'from klamm_tools.container import ensemble, plan; print(*ensemble.VOLUMES, *plan.VOLUMES)')
-mkdir -p $data /var/lib/klamm /etc/kafka/secrets /mnt/shared/config /opt/kafka/config /opt/bitnami/kafka/config
+mkdir -p $data /var/lib/klamm /etc/klamm /etc/kafka/secrets /mnt/shared/config /opt/kafka/config /opt/bitnami/kafka/config
 cp /opt/klamm/share/server.properties /opt/kafka/config
 # The group root is for `user: 1001`, as in Bitnami's images.
-set -- $data /var/lib/klamm /var/lib/kafka /var/lib/zookeeper /bitnami /kafka /etc/kafka /etc/confluent \
+set -- $data /var/lib/klamm /etc/klamm /var/lib/kafka /var/lib/zookeeper /bitnami /kafka /etc/kafka /etc/confluent \
   /mnt/shared /opt/kafka /opt/bitnami
 chown -R appuser:root "$@"
 chmod -R g+w "$@"

@@ -23,4 +23,6 @@ These modules use processes, files and sockets:
     own_controller    makes gRPC calls to that controller
     zookeeper_client  sends requests to ZooKeeper's port
     checks            `cub` and `zkServer.sh status`, which health checks call
+    secured           the entry point of deploy/secure.yml, which creates the credentials
+    upgrade_gate      tells deploy/upgrade.sh when the cluster can spare a node
 """

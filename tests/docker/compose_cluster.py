@@ -9,10 +9,11 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.v1 import metadata_pb2, metadata_pb2_grpc
 from tests.deadline import PROCESSES_S, until
-from tests.docker.engine import ROOT, Project
+from tests.docker.engine import ROOT, Project, docker
 from tests.process.workload import Report, Workload
 
 FILE = ROOT / "deploy" / "docker-compose.yml"
+SECURE = FILE.with_name("secure.yml")
 CONTROLLERS = ("klamm-controller-1", "klamm-controller-2", "klamm-controller-3")
 NODES = (*CONTROLLERS, "klamm-broker-4", "klamm-broker-5", "klamm-broker-6")
 CONSOLE = "klamm-console"
@@ -23,6 +24,14 @@ IMPATIENT = {"socket.timeout.ms": 3_000, "topic.metadata.refresh.interval.ms": 1
 
 def project(compose: list[str]) -> Project:
     return Project([*compose, "-f", str(FILE)])
+
+
+def remove_all(compose: list[str]) -> None:
+    """Remove the cluster, with all profiles, and with or without security."""
+    command = [*compose, "--profile", "four", "--profile", "five", "-f", str(FILE)]
+    Project(command).remove()
+    if docker("volume", "ls", "--quiet", "--filter=name=klamm-secure-"):
+        Project([*command, "-f", str(SECURE)]).remove()
 
 
 def first_line(url: str) -> str | None:
