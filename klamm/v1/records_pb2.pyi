@@ -51,6 +51,186 @@ CONFIG_RESOURCE_TYPE_GROUP: ConfigResourceType.ValueType  # 32
 """A consumer group; its id is the resource name. The group need not exist yet."""
 Global___ConfigResourceType: _TypeAlias = ConfigResourceType  # noqa: Y015
 
+class _AclResourceType:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _AclResourceTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AclResourceType.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ACL_RESOURCE_TYPE_UNSPECIFIED: _AclResourceType.ValueType  # 0
+    """Invalid."""
+    ACL_RESOURCE_TYPE_ANY: _AclResourceType.ValueType  # 1
+    """Only in a filter: matches every type."""
+    ACL_RESOURCE_TYPE_TOPIC: _AclResourceType.ValueType  # 2
+    """A topic."""
+    ACL_RESOURCE_TYPE_GROUP: _AclResourceType.ValueType  # 3
+    """A consumer group or a share group."""
+    ACL_RESOURCE_TYPE_CLUSTER: _AclResourceType.ValueType  # 4
+    """The cluster. Its resource name is kafka-cluster."""
+    ACL_RESOURCE_TYPE_TRANSACTIONAL_ID: _AclResourceType.ValueType  # 5
+    """A transactional id."""
+    ACL_RESOURCE_TYPE_DELEGATION_TOKEN: _AclResourceType.ValueType  # 6
+    """A delegation token. Such an ACL is stored, but Klamm has no delegation tokens."""
+    ACL_RESOURCE_TYPE_USER: _AclResourceType.ValueType  # 7
+    """A user, as the owner of delegation tokens."""
+
+class AclResourceType(_AclResourceType, metaclass=_AclResourceTypeEnumTypeWrapper):
+    """The types of resource that ACLs protect. The values match Kafka's."""
+
+ACL_RESOURCE_TYPE_UNSPECIFIED: AclResourceType.ValueType  # 0
+"""Invalid."""
+ACL_RESOURCE_TYPE_ANY: AclResourceType.ValueType  # 1
+"""Only in a filter: matches every type."""
+ACL_RESOURCE_TYPE_TOPIC: AclResourceType.ValueType  # 2
+"""A topic."""
+ACL_RESOURCE_TYPE_GROUP: AclResourceType.ValueType  # 3
+"""A consumer group or a share group."""
+ACL_RESOURCE_TYPE_CLUSTER: AclResourceType.ValueType  # 4
+"""The cluster. Its resource name is kafka-cluster."""
+ACL_RESOURCE_TYPE_TRANSACTIONAL_ID: AclResourceType.ValueType  # 5
+"""A transactional id."""
+ACL_RESOURCE_TYPE_DELEGATION_TOKEN: AclResourceType.ValueType  # 6
+"""A delegation token. Such an ACL is stored, but Klamm has no delegation tokens."""
+ACL_RESOURCE_TYPE_USER: AclResourceType.ValueType  # 7
+"""A user, as the owner of delegation tokens."""
+Global___AclResourceType: _TypeAlias = AclResourceType  # noqa: Y015
+
+class _AclPatternType:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _AclPatternTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AclPatternType.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ACL_PATTERN_TYPE_UNSPECIFIED: _AclPatternType.ValueType  # 0
+    """Invalid."""
+    ACL_PATTERN_TYPE_ANY: _AclPatternType.ValueType  # 1
+    """Only in a filter: matches every pattern type."""
+    ACL_PATTERN_TYPE_MATCH: _AclPatternType.ValueType  # 2
+    """Only in a filter: matches all ACLs that apply to a resource with this name."""
+    ACL_PATTERN_TYPE_LITERAL: _AclPatternType.ValueType  # 3
+    """The resource has exactly this name. The name * stands for all resources."""
+    ACL_PATTERN_TYPE_PREFIXED: _AclPatternType.ValueType  # 4
+    """The resource's name starts with this name."""
+
+class AclPatternType(_AclPatternType, metaclass=_AclPatternTypeEnumTypeWrapper):
+    """How an ACL's resource name is compared. The values match Kafka's."""
+
+ACL_PATTERN_TYPE_UNSPECIFIED: AclPatternType.ValueType  # 0
+"""Invalid."""
+ACL_PATTERN_TYPE_ANY: AclPatternType.ValueType  # 1
+"""Only in a filter: matches every pattern type."""
+ACL_PATTERN_TYPE_MATCH: AclPatternType.ValueType  # 2
+"""Only in a filter: matches all ACLs that apply to a resource with this name."""
+ACL_PATTERN_TYPE_LITERAL: AclPatternType.ValueType  # 3
+"""The resource has exactly this name. The name * stands for all resources."""
+ACL_PATTERN_TYPE_PREFIXED: AclPatternType.ValueType  # 4
+"""The resource's name starts with this name."""
+Global___AclPatternType: _TypeAlias = AclPatternType  # noqa: Y015
+
+class _AclOperation:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _AclOperationEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AclOperation.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ACL_OPERATION_UNSPECIFIED: _AclOperation.ValueType  # 0
+    """Invalid."""
+    ACL_OPERATION_ANY: _AclOperation.ValueType  # 1
+    """Only in a filter: matches every operation."""
+    ACL_OPERATION_ALL: _AclOperation.ValueType  # 2
+    """Every operation."""
+    ACL_OPERATION_READ: _AclOperation.ValueType  # 3
+    """Consume from a topic, or join a group. Allowing it also allows DESCRIBE."""
+    ACL_OPERATION_WRITE: _AclOperation.ValueType  # 4
+    """Produce to a topic, or use a transactional id. Allowing it also allows DESCRIBE."""
+    ACL_OPERATION_CREATE: _AclOperation.ValueType  # 5
+    """Create a topic."""
+    ACL_OPERATION_DELETE: _AclOperation.ValueType  # 6
+    """Delete a topic, its records, or a group. Allowing it also allows DESCRIBE."""
+    ACL_OPERATION_ALTER: _AclOperation.ValueType  # 7
+    """Add partitions to a topic, or administer the cluster. Allowing it also allows DESCRIBE."""
+    ACL_OPERATION_DESCRIBE: _AclOperation.ValueType  # 8
+    """See a resource and its state."""
+    ACL_OPERATION_CLUSTER_ACTION: _AclOperation.ValueType  # 9
+    """Act as a node of the cluster, and so on behalf of any user."""
+    ACL_OPERATION_DESCRIBE_CONFIGS: _AclOperation.ValueType  # 10
+    """Read configs."""
+    ACL_OPERATION_ALTER_CONFIGS: _AclOperation.ValueType  # 11
+    """Change configs. Allowing it also allows DESCRIBE_CONFIGS."""
+    ACL_OPERATION_IDEMPOTENT_WRITE: _AclOperation.ValueType  # 12
+    """Get a producer id, even without WRITE on any topic."""
+    ACL_OPERATION_CREATE_TOKENS: _AclOperation.ValueType  # 13
+    """Create delegation tokens for a user."""
+    ACL_OPERATION_DESCRIBE_TOKENS: _AclOperation.ValueType  # 14
+    """See a user's delegation tokens."""
+    ACL_OPERATION_TWO_PHASE_COMMIT: _AclOperation.ValueType  # 15
+    """Use a transactional id in a two-phase commit (KIP-939)."""
+
+class AclOperation(_AclOperation, metaclass=_AclOperationEnumTypeWrapper):
+    """What an ACL allows or denies. The values match Kafka's."""
+
+ACL_OPERATION_UNSPECIFIED: AclOperation.ValueType  # 0
+"""Invalid."""
+ACL_OPERATION_ANY: AclOperation.ValueType  # 1
+"""Only in a filter: matches every operation."""
+ACL_OPERATION_ALL: AclOperation.ValueType  # 2
+"""Every operation."""
+ACL_OPERATION_READ: AclOperation.ValueType  # 3
+"""Consume from a topic, or join a group. Allowing it also allows DESCRIBE."""
+ACL_OPERATION_WRITE: AclOperation.ValueType  # 4
+"""Produce to a topic, or use a transactional id. Allowing it also allows DESCRIBE."""
+ACL_OPERATION_CREATE: AclOperation.ValueType  # 5
+"""Create a topic."""
+ACL_OPERATION_DELETE: AclOperation.ValueType  # 6
+"""Delete a topic, its records, or a group. Allowing it also allows DESCRIBE."""
+ACL_OPERATION_ALTER: AclOperation.ValueType  # 7
+"""Add partitions to a topic, or administer the cluster. Allowing it also allows DESCRIBE."""
+ACL_OPERATION_DESCRIBE: AclOperation.ValueType  # 8
+"""See a resource and its state."""
+ACL_OPERATION_CLUSTER_ACTION: AclOperation.ValueType  # 9
+"""Act as a node of the cluster, and so on behalf of any user."""
+ACL_OPERATION_DESCRIBE_CONFIGS: AclOperation.ValueType  # 10
+"""Read configs."""
+ACL_OPERATION_ALTER_CONFIGS: AclOperation.ValueType  # 11
+"""Change configs. Allowing it also allows DESCRIBE_CONFIGS."""
+ACL_OPERATION_IDEMPOTENT_WRITE: AclOperation.ValueType  # 12
+"""Get a producer id, even without WRITE on any topic."""
+ACL_OPERATION_CREATE_TOKENS: AclOperation.ValueType  # 13
+"""Create delegation tokens for a user."""
+ACL_OPERATION_DESCRIBE_TOKENS: AclOperation.ValueType  # 14
+"""See a user's delegation tokens."""
+ACL_OPERATION_TWO_PHASE_COMMIT: AclOperation.ValueType  # 15
+"""Use a transactional id in a two-phase commit (KIP-939)."""
+Global___AclOperation: _TypeAlias = AclOperation  # noqa: Y015
+
+class _AclPermission:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _AclPermissionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AclPermission.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ACL_PERMISSION_UNSPECIFIED: _AclPermission.ValueType  # 0
+    """Invalid."""
+    ACL_PERMISSION_ANY: _AclPermission.ValueType  # 1
+    """Only in a filter: matches both."""
+    ACL_PERMISSION_DENY: _AclPermission.ValueType  # 2
+    """Forbids the operation, even if another ACL allows it."""
+    ACL_PERMISSION_ALLOW: _AclPermission.ValueType  # 3
+    """Permits the operation."""
+
+class AclPermission(_AclPermission, metaclass=_AclPermissionEnumTypeWrapper):
+    """Whether an ACL allows or denies. The values match Kafka's."""
+
+ACL_PERMISSION_UNSPECIFIED: AclPermission.ValueType  # 0
+"""Invalid."""
+ACL_PERMISSION_ANY: AclPermission.ValueType  # 1
+"""Only in a filter: matches both."""
+ACL_PERMISSION_DENY: AclPermission.ValueType  # 2
+"""Forbids the operation, even if another ACL allows it."""
+ACL_PERMISSION_ALLOW: AclPermission.ValueType  # 3
+"""Permits the operation."""
+Global___AclPermission: _TypeAlias = AclPermission  # noqa: Y015
+
 class _LossReason:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1074,7 +1254,7 @@ Global___FeatureLevelRecord: _TypeAlias = FeatureLevelRecord  # noqa: Y015
 
 @_typing.final
 class AccessControlEntryRecord(_message.Message):
-    """Adds or removes an ACL. The numeric fields use Kafka's codes."""
+    """Adds or removes an ACL."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1086,32 +1266,32 @@ class AccessControlEntryRecord(_message.Message):
     OPERATION_FIELD_NUMBER: _builtins.int
     PERMISSION_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
-    resource_type: _builtins.int
-    """The resource type: TOPIC 2, GROUP 3, CLUSTER 4, TRANSACTIONAL_ID 5, DELEGATION_TOKEN 6, USER 7."""
+    resource_type: Global___AclResourceType.ValueType
+    """The type of the resource."""
     resource_name: _builtins.str
     """A name, a prefix of names, or * for all."""
-    pattern_type: _builtins.int
-    """The pattern type: LITERAL 3, PREFIXED 4."""
+    pattern_type: Global___AclPatternType.ValueType
+    """How resource_name is compared."""
     principal: _builtins.str
     """The principal, such as User:alice. User:* matches every user."""
     host: _builtins.str
     """An IP address; * matches every address."""
-    operation: _builtins.int
-    """The operation: ALL 2, READ 3, WRITE 4, and so on."""
-    permission: _builtins.int
-    """The permission type: DENY 2, ALLOW 3."""
+    operation: Global___AclOperation.ValueType
+    """The operation."""
+    permission: Global___AclPermission.ValueType
+    """Whether the operation is allowed or denied."""
     removed: _builtins.bool
     """True to remove the ACL, false to add it."""
     def __init__(
         self,
         *,
-        resource_type: _builtins.int = ...,
+        resource_type: Global___AclResourceType.ValueType = ...,
         resource_name: _builtins.str = ...,
-        pattern_type: _builtins.int = ...,
+        pattern_type: Global___AclPatternType.ValueType = ...,
         principal: _builtins.str = ...,
         host: _builtins.str = ...,
-        operation: _builtins.int = ...,
-        permission: _builtins.int = ...,
+        operation: Global___AclOperation.ValueType = ...,
+        permission: Global___AclPermission.ValueType = ...,
         removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
