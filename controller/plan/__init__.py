@@ -13,6 +13,7 @@
     losses           replicas that have lost committed records
     unclean_recovery  finds the longest log after all complete replicas have lost power
     reassignment     moves partitions to other brokers
+    replication_factor  plans and starts the moves that change a topic's replication factor
     assignment       the replicas of a partition that is being moved
     topics           creates and deletes topics
     create_partitions  adds partitions to topics

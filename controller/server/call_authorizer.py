@@ -187,6 +187,7 @@ METHODS: Mapping[str, tuple[Action, ...] | ActionsOf] = {
     "AdminService/AlterClientQuotas": (Action(AclOperation.ALTER_CONFIGS),),
     "AdminService/ElectLeaders": (_ALTER,),
     "AdminService/AlterPartitionReassignments": (_ALTER,),
+    "AdminService/ChangeReplicationFactor": (_ALTER,),
     "AdminService/TransferLeadership": (_ALTER,),
     "AdminService/ChangeVoters": (_ALTER,),
     "AdminService/UpdateFeatures": (_ALTER,),

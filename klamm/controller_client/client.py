@@ -414,6 +414,27 @@ class ControllerClient:
             _Effect.UNGUARDED,
         )
 
+    async def change_replication_factor(
+        self, request: admin.ChangeReplicationFactorRequest, timeout_ms: int = TIMEOUT_MS
+    ) -> admin.ChangeReplicationFactorResponse:
+        """Give every partition of a topic a new number of replicas, as `klamm reassign` does.
+
+        Returns the new replicas in `assignments`. The call does not wait for the moves;
+        `describe_topics` shows their progress. Safe to repeat only with `validate_only` or
+        `if_unchanged_since`.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed. An
+                ApiError with UNSUPPORTED_VERSION means that the active controller is too old.
+        """
+        _check_type(request, admin.ChangeReplicationFactorRequest)
+        return await self._change(
+            lambda node, timeout: node.admin.ChangeReplicationFactor(request, timeout=timeout),
+            timeout_ms,
+            _Effect.of_change(validate_only=request.validate_only),
+        )
+
     async def transfer_leadership(
         self, request: admin.TransferLeadershipRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.TransferLeadershipResponse:

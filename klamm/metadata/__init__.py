@@ -6,6 +6,7 @@
 
     features           feature levels, which determine the records that may be written
     replication        the default replication factor, and each partition's minimum ISR
+    moves              plans which brokers a partition moves to
     access             ACLs and SCRAM credentials
     access_codec       encodes the records for ACLs and credentials
     quotas             finds the quota that applies to a client

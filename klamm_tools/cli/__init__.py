@@ -9,7 +9,7 @@
         ├─ metadata   dump, backup, restore        │
         ├─ history    events, why                  ╯
         ├─ records    produce, consume             ╮
-        ├─ reassign   plans with `moves`           ┴─▶ klamm_tools.admin_client ─▶ Kafka's protocol
+        ├─ reassign   moves partitions             ┴─▶ klamm_tools.admin_client ─▶ Kafka's protocol
         ├─ console    serves klamm_tools.http
         ├─ verify     runs klamm_tools.verify; verify_session shows its progress
         ├─ sweep      runs klamm_tools.sweep with a command

@@ -10,9 +10,9 @@ from typing import Annotated
 
 import typer
 
+from klamm.metadata.moves import Move
 from klamm_tools.cli import output
 from klamm_tools.cli.connection import Connection
-from klamm_tools.cli.moves import Move
 
 OPTION = typer.Option(
     "--if-unchanged-since",

@@ -13,13 +13,13 @@ import typer
 from klamm.common.errors import ApiError, CommandError, UnreachableError
 from klamm.common.formatting import format_count, join_names
 from klamm.common.ids import NO_NODE, TopicPartition
+from klamm.metadata.moves import Broker, Constraints, Move, Partition, plan
 from klamm_tools.admin_client.controllers import ControllerApi, all_pages
 from klamm_tools.cli import conditional, output, stuck_moves
 from klamm_tools.cli.conditional import ConditionOption
 from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.copy_progress import CopyProgress, Sizes
 from klamm_tools.cli.debounce import Debouncer
-from klamm_tools.cli.moves import Broker, Constraints, Move, Partition, plan
 from klamm_tools.cli.options import Output, OutputOption
 from klamm_tools.cli.stuck_moves import Obstacle
 

@@ -9,7 +9,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from klamm.common.formatting import join_names
-from klamm_tools.cli.moves import Partition
+from klamm.metadata.moves import Partition
 
 NAMES_MAX = 3
 """The most partitions that one message names."""

@@ -25,12 +25,12 @@ from klamm.common.errors import ApiError, CommandError, KlammError
 from klamm.common.ids import TopicPartition
 from klamm.config.keys import VALUE_BYTES_MAX
 from klamm.config.throttles import Side, ThrottledReplicas
+from klamm.metadata.moves import Move
 from klamm_tools.admin_client import configs, reassignments
 from klamm_tools.admin_client.configs import ConfigSource, Resource, ResourceType
 from klamm_tools.admin_client.kafka_client import KafkaClient
 from klamm_tools.cli import output
 from klamm_tools.cli.connection import Connection
-from klamm_tools.cli.moves import Move
 
 Copies = Mapping[TopicPartition, reassignments.Move]
 Values = dict[str, str | None]

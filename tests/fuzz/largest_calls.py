@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from itertools import islice
 from typing import Any, NamedTuple
 
-from controller.plan import access
+from controller.plan import access, replication_factor
 from klamm.common.ids import NodeId
 from klamm.common.request_limits import REPLICAS_MAX
 from klamm.metadata import features
@@ -397,6 +397,11 @@ def _of_size(title: str, *, brokers: int, topics: int, partitions: int, factor: 
         yield _create_topics(_names(1_000, topics), 10, min(brokers, 10))
         yield _create_topics(["new"], 10_000, min(brokers, 10))
         yield _create_topics(["new"], 1_000, min(brokers, REPLICAS_MAX))
+        for new_factor in (1, min(brokers, 12)):
+            detail = f"of {partitions:,} partitions to {new_factor}"
+            yield _call(
+                "ChangeReplicationFactor", detail, topic="t0", replication_factor=new_factor
+            )
         stored = [{"topic_id": number.to_bytes(16), "partitions": [0]} for number in range(90_000)]
         yield _registration(1_000, "with 90,000 stored topics", stored=stored)
         overrides = ",".join(f"10.0.{number // 256}.{number % 256}:5" for number in range(2_000))
@@ -414,6 +419,13 @@ BROKERS = _of_size(
     partitions=10,
     factor=REPLICAS_MAX,
 )
+WIDE = _of_size(
+    "the largest topic whose replication factor one call changes",
+    brokers=22,
+    topics=1,
+    partitions=replication_factor.PLAN_PARTITIONS_MAX,
+    factor=3,
+)
 MILLION = _of_size(
     "a million partitions on 100 brokers", brokers=100, topics=10_000, partitions=100, factor=3
 )
@@ -424,5 +436,6 @@ STATES = {
     "throttles": THROTTLED,
     "topics": TOPICS,
     "brokers": BROKERS,
+    "wide": WIDE,
     "million": MILLION,
 }

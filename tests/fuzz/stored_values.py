@@ -146,6 +146,10 @@ _EXAMPLES: Sequence[Callable[[int], list[Any]]] = (
     lambda number: [_create(number), _reassign(number)],
     lambda number: [
         _create(number),
+        request("ChangeReplicationFactor", topic=f"t{number}", replication_factor=1),
+    ],
+    lambda number: [
+        _create(number),
         _reassign(number),
         request("ElectLeaders", election_type=1, partitions=[{"topic": f"t{number}"}]),
     ],

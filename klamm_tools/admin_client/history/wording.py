@@ -60,6 +60,7 @@ SENTENCES = {
     "AlterPartitionReassignments": Sentence("{who} reassigned partitions of {names}"),
     "AlterUserScramCredentials": Sentence("{who} altered the password of {names}"),
     "Bootstrap": Sentence("the cluster was created"),
+    "ChangeReplicationFactor": Sentence("{who} changed the replication factor of {names}"),
     "ContinueFailover": Sentence(
         "more partitions were updated after a broker changed state", BROKER_DEATH_LINK
     ),

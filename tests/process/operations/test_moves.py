@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
+from klamm.metadata.moves import Broker, Constraints, Move, Partition, plan
 from klamm_tools.cli import reassign as reassign_command
 from klamm_tools.cli.app import run
-from klamm_tools.cli.moves import Broker, Constraints, Move, Partition, plan
 from tests.child_process import child_process
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm, run_kafka_command

@@ -13,6 +13,7 @@ from controller.active.controller import ActiveController, HeartbeatResult
 from controller.plan.configs import AlterResult, Operation
 from controller.plan.isr import IsrResult
 from controller.plan.producer_ids import Block
+from controller.plan.reassignment import Reassignment
 from controller.plan.topics import CreateResult, DeleteResult
 from controller.server.admin_service import AdminService
 from controller.server.controller_service import ControllerService
@@ -330,6 +331,29 @@ async def test_a_condition_is_passed_on_even_if_it_is_0(world: ServedController,
     error = await refused(call(request_type(if_unchanged_since=-1)))
     assert isinstance(error, BadRequestError)
     assert "must not be negative" in str(error)
+
+
+async def test_a_new_replication_factor_is_validated_and_its_plan_returned(
+    world: ServedController,
+) -> None:
+    world.active.answer = ((Reassignment("orders", 4, (NodeId(2), NodeId(1))),), Offset(17))
+    request = admin_pb2.ChangeReplicationFactorRequest(
+        topic="orders", replication_factor=2, validate_only=True, if_unchanged_since=0
+    )
+    response = await world.admin.ChangeReplicationFactor(request)
+    assert response == admin_pb2.ChangeReplicationFactorResponse(
+        assignments=[admin_pb2.ReplicaAssignment(partition=4, broker_ids=[2, 1])],
+        committed_offset=17,
+    )
+    assert world.active.asked[-1][1:3] == ("orders", 2)
+    assert world.active.asked[-1][-1] == {"validate_only": True, "if_unchanged_since": 0}
+    for factor in (0, 101):
+        request.replication_factor = factor
+        error = await refused(world.admin.ChangeReplicationFactor(request))
+        assert isinstance(error, BadRequestError)
+        assert error.violations == {
+            "replication_factor": f"must be between 1 and 100, got {factor}"
+        }
 
 
 async def test_only_configs_of_topics_can_have_a_condition(world: ServedController) -> None:

@@ -22,8 +22,8 @@ from controller.plan.view import View
 from klamm.common.errors import CommandError
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.metadata.image import PartitionImage
+from klamm.metadata.moves import Broker, Constraints, Partition, plan
 from klamm.metadata.records import PartitionRecord
-from klamm_tools.cli.moves import Broker, Constraints, Partition, plan
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, replayed, with_topic
 
 pytestmark = pytest.mark.slow

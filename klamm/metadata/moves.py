@@ -1,4 +1,6 @@
-"""Plans partition moves for `klamm reassign`, copying as few replicas as possible.
+"""Plans partition moves, copying as few replicas as possible.
+
+Both `klamm reassign` and the controllers' ChangeReplicationFactor plan with this module.
 
 A replica stays where it is if it can. Otherwise it moves to the rack with the fewest replicas of
 its partition, and within that rack to the least loaded broker. As for new topics, the brokers
@@ -95,13 +97,24 @@ class Move(NamedTuple):
     replicas: tuple[int, ...]
 
 
+class TooFewBrokersError(CommandError):
+    """A partition needs more brokers than are available. `shortage` says so without advice."""
+
+    def __init__(self, partition: Partition, needed: int, available: int) -> None:
+        self.shortage = (
+            f"{partition.name} needs {needed} replicas, but only {available} brokers are available"
+        )
+        super().__init__(f"{self.shortage}: allow more brokers, or lower --replication-factor.")
+
+
 def plan(
     partitions: Sequence[Partition], brokers: Iterable[Broker], constraints: Constraints
 ) -> list[Move]:
     """The partitions to reassign, with all their new replicas. The preferred leader is first.
 
     Raises:
-        CommandError: A named broker is not available, or there are too few brokers.
+        CommandError: A named broker is not available.
+        TooFewBrokersError: The brokers cannot hold all replicas of a partition.
     """
     known = {broker.broker_id: broker for broker in brokers}
     for broker_id in constraints.to:
@@ -172,7 +185,7 @@ class _Plan:
         self._replica_counts.subtract(set(partition.replicas) - set(assignment))
         while len(assignment) < count:
             if not self._candidates(assignment):
-                raise _too_few_brokers(partition, count, len(assignment))
+                raise TooFewBrokersError(partition, count, len(assignment))
             self._add(assignment, partition)
         self._replace_unavailable(assignment, partition)
         if assignment[0] != partition.replicas[0]:
@@ -196,7 +209,9 @@ class _Plan:
             self._add(assignment, partition)
         unregistered = self._rejected_brokers(assignment, partition)
         if unregistered and tuple(assignment) != partition.replicas:
-            raise _too_few_brokers(partition, len(assignment), len(assignment) - len(unregistered))
+            raise TooFewBrokersError(
+                partition, len(assignment), len(assignment) - len(unregistered)
+            )
 
     def _blocking_brokers(self, assignment: Sequence[int], partition: Partition) -> list[int]:
         """The brokers in `assignment` that keep a move to it from starting or from completing."""
@@ -328,13 +343,6 @@ class _Plan:
             return False
         self._set_preferred_leader(assignment, least, assignment[0])
         return True
-
-
-def _too_few_brokers(partition: Partition, needed: int, available: int) -> CommandError:
-    return CommandError(
-        f"{partition.name} needs {needed} replicas, but only {available} brokers are available: "
-        "allow more brokers, or lower --replication-factor."
-    )
 
 
 def _until_nothing_changes(

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from klamm.common.errors import CommandError
-from klamm_tools.cli.moves import Broker, Constraints, Partition, plan
+from klamm.metadata.moves import Broker, Constraints, Partition, plan
 
 RACKS = [Broker(number, f"r{(number - 1) // 2}") for number in range(1, 7)]
 """The racks are 1 2 | 3 4 | 5 6."""
