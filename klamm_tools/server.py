@@ -36,7 +36,7 @@ from klamm.config import combined_mode
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
 from klamm.config.load import META_PROPERTIES, gather, parse_arguments
-from klamm.config.node import data_directories, log_dirs
+from klamm.config.node import data_directories, log_dirs, required_roles
 from klamm.config.settings import Problems, resolve
 from klamm.config.sources import ConfigEntry
 from klamm.node import STOP_REQUEST, handle_signals, while_running
@@ -127,9 +127,7 @@ def commands(entries: Sequence[ConfigEntry], argv: Sequence[str] = ()) -> dict[s
     from klamm.directory import check_roles  # Slow to import, and often not needed.
 
     settings = resolve(entries, Problems())
-    roles = settings.members("process.roles")
-    if not roles:
-        raise StartError("process.roles must be broker, controller, or broker,controller.")
+    roles = required_roles(settings)
     overrides: dict[str, list[str]] = {role: [] for role in ROLES if role in roles}
     if "controller" in roles:
         ControllerConfig.from_sources(entries)

@@ -16,11 +16,11 @@ from broker.listener.connection import Identify
 from broker.listener.dispatch import Client, ConnectionFault
 from broker.listener.frames import FrameReader
 from klamm.common.clock import Clock
-from klamm.common.errors import ApiError, StartError
+from klamm.common.errors import ApiError
 from klamm.config.security import ListenerSecurity, SaslConfig
 from klamm.metadata.access import ScramCredential, ScramUser
 from klamm.security import certificates
-from klamm.security.principals import PrincipalRules
+from klamm.security.principals import PrincipalRules, rules_of
 from klamm.security.subjects import subject_of
 
 
@@ -51,11 +51,7 @@ class SecuritySetup:
         if (config := security.tls) is not None:
             listener_certificates = await asyncio.to_thread(certificates.of, config)
             context = await asyncio.to_thread(listener_certificates.server_context)
-            try:
-                rules = PrincipalRules(config.principal_rules, config.super_users)
-            except ValueError as error:
-                raise StartError(f"ssl.principal.mapping.rules {error}.") from None
-            identify = partial(_identify_by_certificate, rules)
+            identify = partial(_identify_by_certificate, rules_of(config))
             renewal = listener_certificates.keep_renewing()
         if security.sasl is not None:
             authenticator = Authenticator(security, clock, users, cluster_id)

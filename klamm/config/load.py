@@ -87,18 +87,31 @@ def load_controller(arguments: Arguments, environment: Mapping[str, str]) -> Con
 
 
 def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[ConfigEntry, ...]:
+    """Like `read_sources`, but also look at the data directory. If no source sets a cluster id, it
+    comes from that directory, if that is formatted.
+
+    Raises:
+        StartError: The file cannot be read.
+    """
+    entries = with_former_directory(read_sources(arguments, environment))
+    if has_cluster_id(entries):
+        return entries
+    return (*entries, *_formatted_cluster_id(resolve(entries, Problems())))
+
+
+def read_sources(arguments: Arguments, environment: Mapping[str, str]) -> tuple[ConfigEntry, ...]:
     """Collect the settings from the file, the environment and --override. Later ones override
-    earlier ones. If none sets a cluster id, it comes from the data directory, if that is formatted.
+    earlier ones.
 
     Raises:
         StartError: The file cannot be read.
     """
     file = () if arguments.file is None else read_file(arguments.file)
-    entries = (*file, *from_environment(environment), *from_overrides(arguments.overrides))
-    entries = with_former_directory(entries)
-    if any(entry.key == CLUSTER_ID and entry.text for entry in entries):
-        return entries
-    return (*entries, *_formatted_cluster_id(resolve(entries, Problems())))
+    return (*file, *from_environment(environment), *from_overrides(arguments.overrides))
+
+
+def has_cluster_id(entries: Sequence[ConfigEntry]) -> bool:
+    return any(entry.key == CLUSTER_ID and entry.text for entry in entries)
 
 
 def with_former_directory(entries: tuple[ConfigEntry, ...]) -> tuple[ConfigEntry, ...]:

@@ -4,6 +4,7 @@ import re
 import socket
 from dataclasses import replace
 
+from klamm.common.errors import StartError
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.config.keys import field_name
 from klamm.config.listeners import (
@@ -52,6 +53,18 @@ def cluster_id(settings: Settings, problems: Problems) -> str:
             setting_error(settings["cluster.id"], "must be 1 to 64 characters from [A-Za-z0-9_-]")
         )
     return text
+
+
+def required_roles(settings: Settings) -> tuple[str, ...]:
+    """The roles that `kafka-server-start` runs.
+
+    Raises:
+        StartError: There are none.
+    """
+    roles = settings.members("process.roles")
+    if not roles:
+        raise StartError("process.roles must be broker, controller, or broker,controller.")
+    return roles
 
 
 def check_role(settings: Settings, role: str, problems: Problems) -> None:

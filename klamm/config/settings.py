@@ -6,7 +6,7 @@ ConfigEntry… ──▶ resolve ──▶ Settings   ──▶ BrokerConfig, Co
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 
@@ -66,6 +66,16 @@ _FROM_A_PROVIDER = re.compile(r"\$\{[^}:]+:.+\}")
 """KIP-297: ${env:NAME}."""
 
 
+class ConfigError(StartError):
+    """A node's configuration is invalid. `sentences` has one message for each problem."""
+
+    def __init__(self, node: str, sentences: Sequence[str]) -> None:
+        count = len(sentences)
+        head = f"{node} cannot start: {count} problem{'s' * (count > 1)} in its configuration."
+        super().__init__("\n".join([head, *(f"  {sentence}" for sentence in sentences)]))
+        self.sentences = tuple(sentences)
+
+
 @dataclass(slots=True)
 class Problems:
     """Messages about invalid settings, in the order in which they were found."""
@@ -80,13 +90,10 @@ class Problems:
         """Refuse to start `node` if its configuration has problems.
 
         Raises:
-            StartError: There are problems. The message has all of them.
+            ConfigError: There are problems. The message has all of them.
         """
-        if not self.sentences:
-            return
-        count = len(self.sentences)
-        head = f"{node} cannot start: {count} problem{'s' * (count > 1)} in its configuration."
-        raise StartError("\n".join([head, *(f"  {sentence}" for sentence in self.sentences)]))
+        if self.sentences:
+            raise ConfigError(node, self.sentences)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

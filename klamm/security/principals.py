@@ -11,8 +11,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode, StartError
 from klamm.config.security import ANONYMOUS as ANONYMOUS
+from klamm.config.security import TlsConfig
 from klamm.security.subjects import Subject
 
 USER = "User:"
@@ -130,3 +131,15 @@ def _python_template(replacement: str) -> str:
     return _GROUP_OR_ESCAPE.sub(
         lambda match: rf"\g<{match[1]}>" if match[1] else match[2].replace("\\", r"\\"), replacement
     )
+
+
+def rules_of(config: TlsConfig) -> PrincipalRules:
+    """The rules that a node's configuration has for one port.
+
+    Raises:
+        StartError: They are invalid.
+    """
+    try:
+        return PrincipalRules(config.principal_rules, config.super_users)
+    except ValueError as error:
+        raise StartError(f"ssl.principal.mapping.rules {error}.") from None

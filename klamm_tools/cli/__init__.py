@@ -13,7 +13,7 @@
         ├─ console    serves klamm_tools.http
         ├─ verify     runs klamm_tools.verify; verify_session shows its progress
         ├─ sweep      runs klamm_tools.sweep with a command
-        ├─ config     reference
+        ├─ config     check, reference
         └─ tour       a demonstration, with tour_script and tour_group
 
     container    finds the cluster of a container, for `docker exec`
@@ -23,6 +23,7 @@
     partition_files  reads the records in a partition's directory
     backup       `klamm metadata backup`
     conditional  sends changes with --if-unchanged-since to the controllers
+    config_check  runs a node's checks of its configuration
     throttle     sets and removes the throttle of `reassign`
     copy_progress  estimates how much longer a reassignment will take
     stuck_moves  explains why a reassignment cannot complete

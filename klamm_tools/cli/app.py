@@ -61,7 +61,7 @@ SECTIONS = {
             "klamm_tools.cli.metadata",
             "Dump, back up and restore the cluster's metadata.",
         ),
-        "config": ("klamm_tools.cli.config", "Print all configuration keys."),
+        "config": ("klamm_tools.cli.config", "Check a node's configuration, or print all keys."),
     },
 }
 """The module and the help of each command, so that `klamm --help` need not import the modules."""

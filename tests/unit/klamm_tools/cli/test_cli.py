@@ -94,7 +94,7 @@ def test_help_and_up_import_no_large_libraries(module: str) -> None:
         "topics delete", "reassign",
         "brokers list", "quorum describe", "quorum transfer",
         "metadata dump", "metadata backup", "metadata restore", "quorum recover",
-        "config reference",
+        "config check", "config reference",
     ],
 )  # fmt: skip
 def test_the_help_of_each_command_has_an_example(
