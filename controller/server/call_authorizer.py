@@ -137,6 +137,13 @@ def _watch_partitions(
     return _topics(operations, _items(request, "topics"), request.name_prefix)
 
 
+def _watch(request: metadata.WatchRequest, _: MetadataImage) -> Iterable[Action]:
+    """A watch of ACLs alone needs the same right as ListAcls. Any other is for nodes, because the
+    log has all the metadata, including SCRAM credentials."""
+    is_only_acls = set(_items(request, "kinds")) == {"access_control_entry"}
+    return [_DESCRIBE if is_only_acls else CLUSTER_ACTION]
+
+
 def _topics(operations: Sequence[AclOperation], names: Sequence[str], prefix: str) -> list[Action]:
     """Return actions on the named topics or, if there are no names, on the whole prefix."""
     if names:
@@ -209,8 +216,8 @@ METHODS: Mapping[str, tuple[Action, ...] | ActionsOf] = {
     "MetadataService/ListTopics": _list_topics,
     "MetadataService/DescribeTopics": _describe_topics,
     "MetadataService/WatchPartitions": _watch_partitions,
-    # These return the whole metadata, including SCRAM credentials.
-    "MetadataService/Watch": (CLUSTER_ACTION,),
+    "MetadataService/Watch": _watch,
+    # This returns the whole metadata, including SCRAM credentials.
     "MetadataService/Backup": (CLUSTER_ACTION,),
 }
 """The actions that each klamm.v1 method requires. An empty tuple means that anyone may call it."""

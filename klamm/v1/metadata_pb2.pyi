@@ -1590,7 +1590,8 @@ class WatchRequest(_message.Message):
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The kinds of event to send: "leader_change", "voters", or a field name from MetadataRecord such
-        as "partition_change". Empty means all kinds.
+        as "partition_change". Empty means all kinds. With just "access_control_entry", the watch needs
+        DESCRIBE on the cluster instead of CLUSTER_ACTION.
         """
 
     def __init__(

@@ -15,18 +15,19 @@ Permissions = set[tuple[str, str]]
 """Pairs of an operation and a resource type, such as ("CREATE", "topic")."""
 
 ONE_TOPIC = {"topics": [{"name": "orders"}]}
-REQUEST_FIELDS: dict[str, dict[str, Any]] = {
-    "CreateTopics": ONE_TOPIC,
-    "DeleteTopics": ONE_TOPIC,
-    "CreatePartitions": ONE_TOPIC,
-    "IncrementalAlterConfigs": {
-        "resources": [{"resource_type": kind} for kind in ConfigResourceType.values()]
-    },
-    "DescribeTopics": {},
-    "ListTopics": {},
-    "WatchPartitions": {"with_configs": True},
+REQUEST_FIELDS: dict[str, list[dict[str, Any]]] = {
+    "CreateTopics": [ONE_TOPIC],
+    "DeleteTopics": [ONE_TOPIC],
+    "CreatePartitions": [ONE_TOPIC],
+    "IncrementalAlterConfigs": [
+        {"resources": [{"resource_type": kind} for kind in ConfigResourceType.values()]}
+    ],
+    "DescribeTopics": [{}],
+    "ListTopics": [{}],
+    "WatchPartitions": [{"with_configs": True}],
+    "Watch": [{}, {"kinds": ["access_control_entry"]}],
 }
-"""For each call whose permissions depend on the request, a request that needs all of them."""
+"""For each call whose permissions depend on the request, requests that together need them all."""
 
 
 def method_name(call: Any) -> str:
@@ -36,8 +37,11 @@ def method_name(call: Any) -> str:
 def enforced_permissions(call: Any) -> Permissions:
     actions = METHODS[method_name(call)]
     if callable(actions):
-        request = GetMessageClass(call.input_type)(**REQUEST_FIELDS[call.name])
-        actions = tuple(actions(request, MetadataImage()))
+        request_class = GetMessageClass(call.input_type)
+        requests = [request_class(**fields) for fields in REQUEST_FIELDS[call.name]]
+        actions = tuple(
+            action for request in requests for action in actions(request, MetadataImage())
+        )
     return {(action.operation.name, action.resource_type.name.lower()) for action in actions}
 
 

@@ -1,4 +1,4 @@
-"""An application lists and watches its own topics and their configs, without a node's rights."""
+"""An application lists and watches its own topics and configs, or ACLs, without a node's rights."""
 
 import asyncio
 from pathlib import Path
@@ -8,10 +8,11 @@ from uuid import uuid4
 import grpc.aio
 import pytest
 
+from klamm.client import check_items
 from klamm.metadata.access import AclOperation, AclResourceType, PatternType, Permission
 from klamm.metadata.codec import features_to_proto
 from klamm.metadata.features import supported
-from klamm.v1 import admin_pb2, controller_pb2
+from klamm.v1 import admin_pb2, controller_pb2, records_pb2
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.admin_pb2_grpc import AdminServiceStub
 from klamm.v1.controller_pb2_grpc import ControllerServiceStub
@@ -111,3 +112,42 @@ async def test_an_application_needs_only_the_rights_on_its_topics(tmp_path: Path
         await create(admin, "app.secret")
         await assert_denied(next_configs(watch), "DESCRIBE_CONFIGS")
         session.cancel()
+
+
+@pytest.mark.slow
+async def test_a_user_who_may_describe_the_cluster_watches_acls_and_nothing_else(
+    tmp_path: Path,
+) -> None:
+    async with secured(tmp_path, 1) as cluster, asyncio.timeout(DEADLINE_S):
+        admin: Any = AdminServiceStub(cluster.channel("admin"))
+        app: Any = MetadataServiceStub(cluster.channel("app"))
+        of_acls = pb.WatchRequest(kinds=["access_control_entry"])
+        await assert_denied(app.Watch(of_acls).read(), "DESCRIBE the cluster")
+
+        secrets = dict.fromkeys(("salt", "stored_key", "server_key"), bytes(32))
+        user: Any = {"user": "alice", "mechanism": 1, "iterations": 4_096, **secrets}
+        request = admin_pb2.AlterUserScramCredentialsRequest(credentials=[user])
+        check_items(await admin.AlterUserScramCredentials(request))
+        right = on_cluster("app", AclOperation.DESCRIBE)
+        await cluster.alter_acls(added=[right])
+        for kinds in ([], ["config"], ["access_control_entry", "user_scram_credential"]):
+            await assert_denied(app.Watch(pb.WatchRequest(kinds=kinds)).read(), "CLUSTER_ACTION")
+
+        listed = await app.ListAcls(pb.ListAclsRequest())
+        watch = app.Watch(of_acls)
+        events: list[pb.WatchEvent] = []
+        while len(events) < len(listed.acls):
+            events += (await watch.read()).events
+        assert [event.record.WhichOneof("record") for event in events] == [*of_acls.kinds] * 2
+
+        following = app.Watch(
+            pb.WatchRequest(from_offset=listed.header.offset, kinds=of_acls.kinds)
+        )
+        await cluster.alter_acls(added=[on_prefix("app.", AclOperation.READ)])
+        (event,) = (await following.read()).events
+        assert event.record.access_control_entry.operation == records_pb2.ACL_OPERATION_READ
+        assert event.principal == "User:CN=admin"
+
+        await cluster.alter_acls(deleted=[right])
+        await assert_denied(following.read(), "DESCRIBE the cluster")
+        watch.cancel()
