@@ -19,7 +19,7 @@ from klamm.metadata.access import (
 from klamm.protocol.messages.create_acls import AclCreation, CreateAclsRequest
 from klamm.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
 from klamm.protocol.messages.describe_acls import DescribeAclsRequest
-from klamm_tools.admin_client.kafka_client import KafkaClient, Result, check
+from klamm_tools.admin_client.kafka_client import KafkaClient, Result, check, error_in
 
 
 async def describe(client: KafkaClient, acl_filter: AclFilter) -> list[AccessControlEntry]:
@@ -52,7 +52,7 @@ async def describe_all(
 async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> None:
     """Add ACLs. Existing ones are kept. If one is refused, the others are still added."""
     results: list[Result] = []
-    for part in client.job.parts(entries, "adding ACLs"):
+    for part in client.job.parts(entries, "adding ACLs", name_of=_name):
         creations = [
             AclCreation(
                 resource_type=entry.resource_type,
@@ -65,7 +65,10 @@ async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> 
             )
             for entry in part
         ]
-        results += (await client.any(CreateAclsRequest(creations=creations))).results
+        response = await client.any(CreateAclsRequest(creations=creations))
+        for entry, created in zip(part, response.results, strict=True):
+            client.job.record(entry, error_in(created))
+        results += response.results
     for result in results:
         check(result)
 
@@ -73,16 +76,24 @@ async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> 
 async def delete(client: KafkaClient, filters: Iterable[AclFilter]) -> list[AccessControlEntry]:
     """Remove all ACLs that match any filter, and return them."""
     removed = set()
-    for part in client.job.parts(filters, "removing ACLs"):
+    for part in client.job.parts(filters, "removing ACLs", name_of=_name):
         request = DeleteAclsRequest(
             filters=[DeleteAclsFilter(**_filter_fields(acl_filter)) for acl_filter in part]
         )
-        for result in (await client.any(request)).filter_results:
+        results = (await client.any(request)).filter_results
+        for acl_filter, result in zip(part, results, strict=True):
+            client.job.record(acl_filter, error_in(result))
+        for result in results:
             check(result)
             for acl in result.matching_acls:
                 check(acl)
                 removed.add(_entry(acl, acl))
     return sorted(removed)
+
+
+def _name(acl: AccessControlEntry | AclFilter) -> str:
+    """The fields of an ACL or a filter that are set, such as `TOPIC orders LITERAL`."""
+    return " ".join(str(getattr(value, "name", value)) for value in acl if value is not None)
 
 
 def _filter_fields(acl_filter: AclFilter) -> dict[str, Any]:

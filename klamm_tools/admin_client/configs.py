@@ -192,6 +192,8 @@ async def set_on_topics(
         changes = {Resource(ResourceType.TOPIC, name): changes_to(values[name]) for name in part}
         response = await client.any(_alter_request(changes))
         for result in response.responses:
+            client.job.record(result.resource_name, error_in(result))
+        for result in response.responses:
             if result.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                 check(result)
 

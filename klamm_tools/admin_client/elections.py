@@ -36,6 +36,8 @@ async def elect(
     results: dict[TopicPartition, ApiError | None] = {}
     for part in client.job.parts(partitions, "electing leaders"):
         results |= await _elect(client, election_type, part)
+        for partition in results.keys() & part:
+            client.job.record(partition, results[partition])
     return results
 
 

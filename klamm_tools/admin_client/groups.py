@@ -465,13 +465,17 @@ async def delete_all(client: KafkaClient, names: Iterable[str]) -> dict[str, Api
     """As `delete`. Returns the errors of the groups that were not deleted."""
     errors: dict[str, ApiError] = {}
     for part in client.job.parts(names, "deleting groups", OFFSETS_OF_GROUPS_MAX):
-        results = await _send_all(
-            client,
+        results = await client.send_to_coordinators(
+            CoordinatorType.GROUP,
             part,
             lambda batch: DeleteGroupsRequest(groups_names=batch),
             lambda response, _: {result.group_id: result for result in response.results},
+            on_result=client.job.record,
         )
-        errors |= {name: error for name in part if isinstance(error := results[name], ApiError)}
+        for name in part:
+            if isinstance(error := results[name], ApiError):
+                errors[name] = error
+                client.job.record(name, error)
     return errors
 
 

@@ -2,7 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import TypeVar
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from klamm.common.errors import ApiError
 
 T = TypeVar("T")
 
@@ -11,6 +14,43 @@ PART_ITEMS_MAX = 1_000
 
 CONCURRENT_MAX = 16
 """How many requests are sent at once if each has room for only one item."""
+
+
+@dataclass(slots=True)
+class _Activity:
+    """The same work for many items."""
+
+    title: str
+    items: list[Any]
+    name_of: Callable[[Any], str]
+    finished: int = 0
+    """How many items were in the parts that are finished."""
+    begun: int = 0
+    outcomes: dict[Any, ApiError | None] = field(default_factory=dict)
+
+    def report(self) -> str:
+        """What to say if the work stops now. Empty if the error says all that is known."""
+        total = len(self.items)
+        if total == 1 or not (self.outcomes or self.begun < total or self.finished):
+            return ""
+        if not self.outcomes:
+            return f"Stopped {self.title} after {self.finished:,} of {total:,}."
+        done = [self.name_of(item) for item, error in self.outcomes.items() if error is None]
+        refused = [
+            f"{self.name_of(item)} ({error.code.name})"
+            for item, error in self.outcomes.items()
+            if error
+        ]
+        unknown = [
+            self.name_of(item) for item in self.items[: self.begun] if item not in self.outcomes
+        ]
+        sentences = [f"Stopped {self.title}: {len(done):,} of {total:,} are done."]
+        for label, names in (("Done", done), ("Refused", refused), ("Outcome unknown", unknown)):
+            if names:
+                sentences.append(f"{label}: {', '.join(sorted(names))}.")
+        if self.begun < total:
+            sentences.append(f"The other {total - self.begun:,} were not tried.")
+        return " ".join(sentences)
 
 
 class Job:
@@ -28,8 +68,12 @@ class Job:
         self._show = show
         self._timeout: asyncio.Timeout | None = None
         self._timeout_s = 0.0
-        self.unfinished = ""
+        self._activity: _Activity | None = None
+
+    @property
+    def unfinished(self) -> str:
         """What was done, if the job has stopped in the middle of some work."""
+        return "" if self._activity is None else self._activity.report()
 
     def timeout(self, timeout_s: float) -> asyncio.Timeout:
         """The context in which the job runs."""
@@ -38,7 +82,11 @@ class Job:
         return self._timeout
 
     def parts(
-        self, items: Iterable[T], activity: str, size: int = PART_ITEMS_MAX
+        self,
+        items: Iterable[T],
+        activity: str,
+        size: int = PART_ITEMS_MAX,
+        name_of: Callable[[T], str] = str,
     ) -> Iterator[list[T]]:
         """Yield the items in parts. A part is finished when the caller asks for the next one.
 
@@ -46,20 +94,28 @@ class Job:
 
         Args:
             activity: Such as "deleting topics".
+            name_of: Names an item in `unfinished`.
         """
-        all_items = list(items)
-        self.unfinished = ""
-        for start in range(0, len(all_items), size):
-            part = all_items[start : start + size]
-            if len(all_items) > size:
-                self._show(f"{activity.capitalize()}: {start:,} of {len(all_items):,}")
-                self.unfinished = _stopped(activity, all_items, start, start + len(part))
+        current = self._activity = _Activity(activity, list(items), name_of)
+        total = len(current.items)
+        while current.finished < total:
+            current.begun = min(current.finished + size, total)
+            if total > size:
+                self._show(
+                    f"{activity[0].upper()}{activity[1:]}: {current.finished:,} of {total:,}"
+                )
             try:
-                yield part
+                yield current.items[current.finished : current.begun]
             finally:
                 self._show("")
-            self.unfinished = ""
+            current.finished = current.begun
             self._restart_timeout()
+        self._activity = None
+
+    def record(self, item: object, error: ApiError | None) -> None:
+        """Note that a change to an item of the current part was made, or refused."""
+        if self._activity is not None:
+            self._activity.outcomes[item] = error
 
     async def for_each(
         self, items: Iterable[T], activity: str, work: Callable[[T], Awaitable[object]]
@@ -74,14 +130,3 @@ class Job:
     def _restart_timeout(self) -> None:
         if self._restarts_timeout and self._timeout is not None and not self._timeout.expired():
             self._timeout.reschedule(asyncio.get_running_loop().time() + self._timeout_s)
-
-
-def _stopped(activity: str, items: list[T], start: int, end: int) -> str:
-    """What to say if the work stops between the items at `start` and `end`."""
-    done = f"{start:,} of {len(items):,} are done"
-    if start:
-        done += f", from {items[0]} to {items[start - 1]}"
-    return (
-        f"Stopped {activity}: {done}. The next {end - start:,}, up to {items[end - 1]}, were in "
-        f"progress, and {len(items) - end:,} were not tried."
-    )

@@ -557,6 +557,7 @@ class KafkaClient:
         results_of: Callable[[Response, list[str]], Mapping[str, ResultT]],
         *,
         version_max: int = VERSION_MAX,
+        on_result: Callable[[str, ApiError | None], None] = lambda _name, _error: None,
     ) -> dict[str, ResultT | ApiError]:
         """As `send_to_coordinator`, with one request for each coordinator of these names. Returns a
         result or an error for each name.
@@ -565,6 +566,7 @@ class KafkaClient:
             request: Builds the request for one coordinator's names.
             results_of: Finds the results for those names in the response. Names that it leaves out,
                 because the version has room for only one, are sent again.
+            on_result: Learns of each coordinator's results at once, in case another one times out.
         """
         results: dict[str, ResultT | ApiError] = {}
         began_s = time.monotonic()
@@ -597,6 +599,7 @@ class KafkaClient:
                         retried.append(name)
                     else:
                         results[name] = error_in(result) or result
+                        on_result(name, error_in(result))
             for name in retried:
                 self._coordinators.pop((kind, name), None)
             if results.keys().isdisjoint(remaining):

@@ -20,7 +20,13 @@ from klamm.protocol.messages.list_offsets import (
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm_tools.admin_client.kafka_client import KafkaClient, Topics, by_partition, error_of
+from klamm_tools.admin_client.kafka_client import (
+    KafkaClient,
+    Topics,
+    by_partition,
+    error_in,
+    error_of,
+)
 
 TIMEOUT_MS = 30_000
 """How long a leader may wait for its followers."""
@@ -132,6 +138,8 @@ async def delete_records(
         results |= await client.send_to_leaders(
             part, request, lambda response: by_partition(response.topics)
         )
+        for partition in part:
+            client.job.record(partition, error_in(results[partition]))
     return {
         partition: error_of(result.error_code) if result.error_code else result.low_watermark
         for partition, result in sorted(results.items())

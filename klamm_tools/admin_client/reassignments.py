@@ -82,6 +82,8 @@ async def alter(
     for part in client.job.parts(targets, "reassigning partitions"):
         part_targets = {partition: targets[partition] for partition in part}
         errors |= await _alter(client, part_targets, allow_replication_factor_change)
+        for partition in part:
+            client.job.record(partition, errors.get(partition))
     return errors
 
 

@@ -31,7 +31,13 @@ from klamm.protocol.messages.describe_topic_partitions import (
 )
 from klamm.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from klamm_tools.admin_client.job import PART_ITEMS_MAX
-from klamm_tools.admin_client.kafka_client import RETRY_PAUSE_S, KafkaClient, Result, check
+from klamm_tools.admin_client.kafka_client import (
+    RETRY_PAUSE_S,
+    KafkaClient,
+    Result,
+    check,
+    error_in,
+)
 
 Topic = DescribeTopicPartitionsResponseTopic
 Partition = DescribeTopicPartitionsResponsePartition
@@ -207,7 +213,9 @@ async def add_partitions(
             ],
             timeout_ms=TIMEOUT_MS,
         )
-        results += (await client.any(request)).results
+        for added in (await client.any(request)).results:
+            client.job.record(added.name, error_in(added))
+            results.append(added)
     for result in results:
         check(result)
 
@@ -221,6 +229,8 @@ async def delete(client: KafkaClient, topics: Iterable[str]) -> None:
             topic_names=part,
             timeout_ms=TIMEOUT_MS,
         )
-        results += (await client.any(request)).responses
+        for deleted in (await client.any(request)).responses:
+            client.job.record(deleted.name, error_in(deleted))
+            results.append(deleted)
     for result in results:
         check(result)

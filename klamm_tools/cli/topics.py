@@ -17,6 +17,7 @@ from klamm_tools.cli import conditional, output
 from klamm_tools.cli.conditional import ConditionOption
 from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.options import Output, OutputOption, key_values
+from klamm_tools.terminal import printable
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -229,7 +230,7 @@ def describe(
     elif topics or not unknown:
         _write_partitions(topics)
     if unknown:
-        raise CommandError(f"Unknown topic: {', '.join(unknown)}.")
+        raise CommandError(printable(f"Unknown topic: {', '.join(unknown)}."))
 
 
 @app.command("alter")

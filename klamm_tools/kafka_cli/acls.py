@@ -22,6 +22,7 @@ from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
 from klamm_tools.kafka_cli.output import say, say_lines
+from klamm_tools.terminal import printable
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
@@ -265,7 +266,8 @@ def _operations(
 def _principal(text: str) -> str:
     if not re.fullmatch(r"[^:]+:.+", text.strip()):
         raise ToolError(
-            f"expected a string in format principalType:principalName but got {text.strip()}"
+            "expected a string in format principalType:principalName but got "
+            + printable(text.strip())
         )
     return text.strip()
 

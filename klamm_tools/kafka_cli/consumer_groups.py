@@ -393,11 +393,11 @@ async def _delete_offsets(client: "KafkaClient", options: Namespace) -> None:
     name = options.group[-1]
     partitions: list[TopicPartition] = []
     rows: list[tuple[str, int | None, ApiError | None]] = []
-    for text in options.topic:
-        try:
-            partitions += await reset_offsets.partitions_of(client, text)
-        except ApiError as error:
-            rows.append((text, None, error))
+    for text, found in (await reset_offsets.partitions_of(client, options.topic)).items():
+        if isinstance(found, ApiError):
+            rows.append((text, None, found))
+        else:
+            partitions += found
     try:
         results = await groups.delete_offsets(client, name, partitions)
     except ApiError as error:

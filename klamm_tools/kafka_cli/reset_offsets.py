@@ -6,7 +6,7 @@ import re
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -62,24 +62,22 @@ async def _commit(client: "KafkaClient", options: Namespace, planned: dict[str, 
     """Commit the offsets. If that fails halfway, print those that were committed."""
     from klamm_tools.admin_client import groups
 
-    begun: set[str] = set()
     done: set[str] = set()
 
     async def commit(name: str) -> None:
-        begun.add(name)
-        await groups.commit(client, name, planned[name])
+        try:
+            await groups.commit(client, name, planned[name])
+        except ApiError as error:
+            client.job.record(name, error)
+            raise
+        client.job.record(name, None)
         done.add(name)
 
     try:
         await client.job.for_each(planned, "resetting groups", commit)
     except BaseException:  # Also a timeout, or Ctrl-C.
-        if len(planned) > 1:
+        if done:
             print_offsets(options, {name: planned[name] for name in planned if name in done})
-            client.job.unfinished = (
-                f"Stopped resetting groups: {len(done):,} of {len(planned):,} are done, and listed "
-                f"on standard output. Check {', '.join(sorted(begun - done))}, which may or "
-                f"may not have been reset. The other {len(planned) - len(begun):,} were not tried."
-            )
         raise
 
 
@@ -125,6 +123,8 @@ async def new_offsets(
     Raises:
         ToolError: An option is wrong.
     """
+    from klamm_tools.admin_client.kafka_client import value_of
+
     if options.from_file is not None:
         plans = _plans(options)
         for name in current:
@@ -132,9 +132,8 @@ async def new_offsets(
                 print_error(f"No reset plan for group {name} found.")
         return await _clamp(client, {name: plans.get(name, {}) for name in current})
     time_ms = _time_ms(options)
-    named = []
-    for text in () if options.all_topics else options.topic:
-        named += await partitions_of(client, text)
+    by_option = {} if options.all_topics else await partitions_of(client, options.topic)
+    named = [partition for found in by_option.values() for partition in value_of(found)]
     selected = {
         name: {partition: offsets.get(partition) for partition in (named or offsets)}
         for name, offsets in current.items()
@@ -219,16 +218,28 @@ async def _clamp(client: "KafkaClient", requested: Mapping[str, Offsets]) -> dic
     }
 
 
-async def partitions_of(client: "KafkaClient", text: str) -> "list[TopicPartition]":
-    """The partitions for a value of --topic, such as `orders` or `orders:0,1`.
+async def partitions_of(
+    client: "KafkaClient", texts: Sequence[str]
+) -> dict[str, list[TopicPartition] | ApiError]:
+    """The partitions for each value of --topic, such as `orders` or `orders:0,1`, or else why the
+    topic cannot be described.
 
     Raises:
-        ApiError: UNKNOWN_TOPIC_OR_PARTITION.
-        UsageError: The text is invalid.
+        UsageError: A text is invalid.
     """
+    from klamm_tools.admin_client.kafka_client import by_partition, error_in
+
+    found: dict[str, list[TopicPartition] | ApiError] = {
+        text: _listed_partitions(text) for text in texts if ":" in text
+    }
+    if names := {text for text in texts if text not in found}:
+        for topic in (await client.metadata(sorted(names))).topics:
+            found[str(topic.name)] = error_in(topic) or sorted(by_partition([topic]))
+    return found
+
+
+def _listed_partitions(text: str) -> list[TopicPartition]:
     topic, *rest = text.split(":")
-    if not rest:
-        return await client.partitions(topic)
     if len(rest) > 1:
         raise UsageError(f"Invalid topic arg '{text}', expected topic name and partitions")
     indexes = rest[0].split(",")

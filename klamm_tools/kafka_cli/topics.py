@@ -244,8 +244,7 @@ def topics_to_change(existing: Sequence[str], text: str) -> list[str]:
     """The topics that --topic selects for a change. In a legal name, a dot is only a dot, and an
     internal topic is changed only by its name."""
     pattern = topic_pattern(text)
-    has_brackets = "(" in pattern.pattern or "[" in pattern.pattern
-    alternatives = [pattern.pattern] if has_brackets else pattern.pattern.split("|")
+    alternatives = _alternatives(pattern.pattern)
     named = set(filter(_NAME.fullmatch, alternatives))
     others = topic_pattern("|".join(each for each in alternatives if each not in named))
     return [
@@ -253,6 +252,19 @@ def topics_to_change(existing: Sequence[str], text: str) -> list[str]:
         for name in existing
         if name in named or (others.fullmatch(name) and name not in INTERNAL)
     ]
+
+
+def _alternatives(expression: str) -> list[str]:
+    """Split a regular expression at each `|` outside brackets."""
+    alternatives = [""]
+    depth = 0
+    for piece in re.findall(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|.", expression, re.DOTALL):
+        depth += (piece == "(") - (piece == ")")
+        if piece == "|" and not depth:
+            alternatives.append("")
+        else:
+            alternatives[-1] += piece
+    return alternatives
 
 
 async def _alter(client: "KafkaClient", options: Namespace) -> None:

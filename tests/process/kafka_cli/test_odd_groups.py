@@ -217,7 +217,19 @@ def test_a_reset_that_stops_says_which_groups_it_has_reset(kafka: Cluster) -> No
     status, out, err = run_kafka_command("kafka-consumer-groups", *servers, *reset)
     assert status == 1
     assert re.findall(r"^(\w) +orders", out, re.MULTILINE) == ["a", "c"]
-    assert "2 of 3 are done, and listed on standard output. Check b," in err
+    assert "2 of 3 are done. Done: a, c. Refused: b (GROUP_AUTHORIZATION_FAILED).\n" in err
+
+
+def test_a_deletion_that_times_out_says_which_groups_are_gone(kafka: Cluster) -> None:
+    kafka.create_topic("orders")
+    for name in ("a", "b", "c"):
+        commit(kafka, name, 0)
+    servers = ("--bootstrap-server", kafka.bootstrap_servers)
+    delete = ("--delete", "--all-groups", "--timeout", "3000")
+    with kafka.fault("DeleteGroups", then="COORDINATOR_NOT_AVAILABLE", group="b", times=None):
+        status, _, err = run_kafka_command("kafka-consumer-groups", *servers, *delete)
+    assert status == 1
+    assert "2 of 3 are done. Done: a, c. Outcome unknown: b.\n" in err
 
 
 def test_a_fault_delays_a_request_for_many_groups_only_once(kafka: Cluster) -> None:

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from klamm.common.errors import ApiError, ErrorCode
 from klamm_tools.admin_client.job import CONCURRENT_MAX, Job
 from tests.deadline import DEADLINE_S
 
@@ -29,12 +30,16 @@ async def test_only_a_finished_part_restarts_the_timeout(
 
 def test_a_job_that_stops_says_what_it_has_done() -> None:
     job = Job()
-    for part in job.parts("abcdefg", "deleting topics", 2):
-        if "c" in part:
-            break
+    parts = job.parts("abcdefg", "deleting topics", 2)
+    next(parts)
+    assert job.unfinished == "Stopped deleting topics after 0 of 7."
+    job.record("a", None)
+    job.record("b", ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "no"))
+    next(parts)
+    job.record("d", None)
     assert job.unfinished == (
-        "Stopped deleting topics: 2 of 7 are done, from a to b. The next 2, up to d, were in "
-        "progress, and 3 were not tried."
+        "Stopped deleting topics: 2 of 7 are done. Done: a, d. Refused: b "
+        "(TOPIC_AUTHORIZATION_FAILED). Outcome unknown: c. The other 3 were not tried."
     )
 
 

@@ -15,6 +15,8 @@ TOPICS = ["__consumer_offsets", "a.b", "a-b", "a2b", "c"]
         ("'a.b'", "a.b"),
         ("a.b|c,", "a.b c"),
         ("a.b,c.*", "a.b c"),
+        ("a.b,[c|(]+", "a.b c"),
+        (r"(c|x)|a.b|\(", "a.b c"),
         ("...", ""),
         ("", ""),
         ("a.*", "a.b a-b a2b"),

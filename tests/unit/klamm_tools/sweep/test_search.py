@@ -214,7 +214,7 @@ def test_an_accepted_finding_that_is_gone_is_named_if_its_fault_was_tried() -> N
     [
         (b"# Known.\ntest_shop | lost\n", "line 2: must be TEST | HARM | FAULT"),
         (b"test_shop | gone | a tombstone", "line 1: must be"),
-        (b"\n\n\xff", "line 3: not valid UTF-8"),
+        ("\n\nü".encode("utf-16"), "line 3: must be"),
         (None, "No such file"),
     ],
 )
