@@ -42,11 +42,11 @@ fail() {
 }
 
 # label CONTAINER NAME
-label() { docker inspect --format "{{index .Config.Labels \"com.docker.compose.$2\"}}" "$1"; }
+label() { docker container inspect --format "{{index .Config.Labels \"com.docker.compose.$2\"}}" "$1"; }
 
 # variable CONTAINER NAME: prints its value, or fails if the container lacks it.
 variable() {
-  docker inspect --format '{{range .Config.Env}}{{println .}}{{end}}' "$1" | grep "^$2=" | cut -d= -f2-
+  docker container inspect --format '{{range .Config.Env}}{{println .}}{{end}}' "$1" | grep "^$2=" | cut -d= -f2-
 }
 
 # Sets `project`, and `services` and `containers` in the same order. A profile is in use if its services exist.
@@ -93,7 +93,7 @@ restore_variables() {
     [[ ${services[index]} = broker-* ]] || continue
     CLUSTER_ID=$(variable "$container" CLUSTER_ID)
     KAFKA_CREATE_TOPICS=$(variable "$container" KAFKA_CREATE_TOPICS)
-    KLAMM_BIND_ADDRESS=$(docker inspect --format '{{(index .HostConfig.PortBindings "9464/tcp" 0).HostIp}}' "$container")
+    KLAMM_BIND_ADDRESS=$(docker container inspect --format '{{(index .HostConfig.PortBindings "9464/tcp" 0).HostIp}}' "$container")
     listeners=$(variable "$container" KAFKA_ADVERTISED_LISTENERS)
     listeners=${listeners##*HOST://}
     KLAMM_ADVERTISED_HOST=${listeners%:*}
@@ -130,7 +130,8 @@ compose() {
   "${command[@]}" "$@" < /dev/null
 }
 
-state() { docker inspect --format '{{.State.Status}}' "$1" 2> /dev/null || echo missing; }
+# state CONTAINER: prints nothing if there is none.
+state() { docker container inspect --format '{{.State.Status}}' "$1" 2> /dev/null || true; }
 
 is_ready() {
   [ "$(state "$1")" = running ] && docker exec "$1" python -S /opt/klamm/share/healthcheck.py > /dev/null 2>&1
@@ -191,7 +192,7 @@ if $build; then
 fi
 
 # Its name also keeps a second upgrade from starting.
-[ "$(state "$helper")" = missing ] ||
+[ -z "$(state "$helper")" ] ||
   fail "another upgrade is running. If it is not, run \`docker rm --force $helper\`."
 compose run --detach --no-deps --name "$helper" console sleep infinity > /dev/null
 trap 'docker rm --force --volumes "$helper" > /dev/null' EXIT
