@@ -5,7 +5,7 @@ the broker responds once it has applied them. As in Kafka, these APIs return SEC
 authorizer is configured.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from enum import IntEnum
 from itertools import groupby
 from typing import TypeVar
@@ -173,26 +173,19 @@ def _check_enabled(services: BrokerServices, why: str = "No Authorizer is config
 
 
 def _to_record(creation: AclCreation) -> records_pb2.AccessControlEntryRecord | ApiError:
-    numbers: Sequence[tuple[type[IntEnum], int]] = (
-        (AclResourceType, creation.resource_type),
-        (PatternType, creation.resource_pattern_type),
-        (AclOperation, creation.operation),
-        (Permission, creation.permission_type),
-    )
-    for kind, number in numbers:
-        try:
-            _parse_enum(kind, number)
-        except ApiError as error:
-            return error
-    return records_pb2.AccessControlEntryRecord(
-        resource_type=creation.resource_type,
-        resource_name=creation.resource_name,
-        pattern_type=creation.resource_pattern_type,
-        principal=creation.principal,
-        host=creation.host,
-        operation=creation.operation,
-        permission=creation.permission_type,
-    )
+    try:
+        entry = AccessControlEntry(
+            resource_type=_parse_enum(AclResourceType, creation.resource_type),
+            resource_name=creation.resource_name,
+            pattern_type=_parse_enum(PatternType, creation.resource_pattern_type),
+            principal=creation.principal,
+            host=creation.host,
+            operation=_parse_enum(AclOperation, creation.operation),
+            permission=_parse_enum(Permission, creation.permission_type),
+        )
+    except ApiError as error:
+        return error
+    return records_pb2.AccessControlEntryRecord(**entry._asdict())
 
 
 def _creation_result(result: pb.AddedAcl) -> AclCreationResult:
@@ -202,7 +195,7 @@ def _creation_result(result: pb.AddedAcl) -> AclCreationResult:
 
 
 def _filter(acl_filter: DeleteAclsFilter) -> pb.AclFilter:
-    return pb.AclFilter(
+    parsed = AclFilter(
         resource_type=_parse_enum(AclResourceType, acl_filter.resource_type_filter),
         resource_name=acl_filter.resource_name_filter,
         pattern_type=_parse_enum(PatternType, acl_filter.pattern_type_filter),
@@ -211,6 +204,7 @@ def _filter(acl_filter: DeleteAclsFilter) -> pb.AclFilter:
         operation=_parse_enum(AclOperation, acl_filter.operation),
         permission=_parse_enum(Permission, acl_filter.permission_type),
     )
+    return pb.AclFilter(**parsed._asdict())
 
 
 def _parse_enum(kind: type[EnumType], number: int) -> EnumType:

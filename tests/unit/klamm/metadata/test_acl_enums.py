@@ -22,7 +22,7 @@ ENUMS: dict[str, tuple[str, type[IntEnum]]] = {
     "operation": ("ACL_OPERATION", AclOperation),
     "permission": ("ACL_PERMISSION", Permission),
 }
-MESSAGES = (records_pb2.AccessControlEntryRecord, admin_pb2.AclFilter)
+MESSAGES: tuple[Any, ...] = (records_pb2.AccessControlEntryRecord, admin_pb2.AclFilter)
 
 
 def baseline() -> DescriptorPool:

@@ -143,11 +143,11 @@ DECISIONS = [
                 record(
                     access_control_entry=records.AccessControlEntryRecord(
                         principal="User:bob",
-                        operation=3,
-                        resource_type=2,
+                        operation=records.ACL_OPERATION_READ,
+                        resource_type=records.ACL_RESOURCE_TYPE_TOPIC,
                         resource_name="*",
-                        permission=3,
-                        pattern_type=3,
+                        permission=records.ACL_PERMISSION_ALLOW,
+                        pattern_type=records.ACL_PATTERN_TYPE_LITERAL,
                     )
                 )
             ],
