@@ -26,7 +26,8 @@ A node reads these sources; later ones override earlier ones:
 3. `--override KEY=VALUE`.
 
 A node with misspelled keys or invalid values refuses to start, and reports all of them at once.
-[`klamm config check FILE`](command-line.md#klamm-config-check) does so without starting the node.
+[`klamm config check FILE`](command-line.md#klamm-config-check-file) does so without
+starting the node.
 Brokers and controllers can share a file: they ignore each other's keys.
 
 This page is generated from the tables in `klamm/config` by `make docs`.
