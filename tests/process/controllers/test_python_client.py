@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 
 import pytest
 from pydantic.alias_generators import to_snake
@@ -12,7 +13,7 @@ from klamm.controller_client.client import READ_ATTEMPT_MS_MAX
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC
-from tests.deadline import DEADLINE_MS
+from tests.deadline import DEADLINE_MS, PROCESSES_S
 from tests.grpc_calls import calls_of
 from tests.process.running import Running
 
@@ -86,3 +87,19 @@ async def test_concurrent_callers_each_read_their_change_at_its_offset(
     await create(client, "own-change")
     values = [str(1_000_000 + number) for number in range(20)]
     assert await asyncio.gather(*map(set_and_read, values)) == values
+
+
+async def test_one_call_changes_the_replication_factor(client: ControllerClient) -> None:
+    topic = admin.NewTopic(name="more-replicas", num_partitions=2, replication_factor=1)
+    check_items(await client.create_topics(admin.CreateTopicsRequest(topics=[topic])))
+    request = admin.ChangeReplicationFactorRequest(topic=topic.name, replication_factor=2)
+    response = await client.change_replication_factor(request)
+    planned = {each.partition: set(each.broker_ids) for each in response.assignments}
+    assert [len(replicas) for replicas in planned.values()] == [2, 2]
+    in_sync: dict[int, set[int]] = {}
+    watch = client.watch_partitions([topic.name])
+    async with asyncio.timeout(PROCESSES_S), aclosing(watch):
+        while in_sync != planned:
+            for event in (await anext(watch)).events:
+                in_sync[event.partition.partition] = set(event.partition.isr)
+    assert not (await client.change_replication_factor(request)).assignments
