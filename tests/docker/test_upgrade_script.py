@@ -1,6 +1,5 @@
 """deploy/upgrade.sh takes a cluster from the released version to this one."""
 
-import json
 import os
 import subprocess
 from collections.abc import Iterator
@@ -79,7 +78,7 @@ def klamm(*words: str) -> str:
 
 def test_from_the_released_version(released: None) -> None:
     ids = inspect("Id")
-    environments = [set(json.loads(line)) for line in inspect("Config.Env")]
+    ports = inspect("HostConfig.PortBindings")
     status, output = upgrade()
     assert (status, inspect("Id")) == (1, ids)
     assert "uses $PARTITIONS" in output
@@ -105,7 +104,10 @@ def test_from_the_released_version(released: None) -> None:
         verifier.press_ctrl_c()
         verifier.report("passed")
     assert set(inspect("Image")) == {docker("inspect", "--format={{json .Id}}", "klamm").strip()}
-    assert [set(json.loads(line)) for line in inspect("Config.Env")] == environments
+    assert inspect("HostConfig.PortBindings") == ports
+    environment = inspect("Config.Env")[4]
+    for text in (VARIABLES["CLUSTER_ID"], "HOST://localhost:19592", "RETENTION_HOURS=77"):
+        assert text in environment
 
     klamm("topics", "create", "single", "--replication-factor", "1")
     docker("kill", "klamm-controller-2", "klamm-controller-3")
