@@ -27,6 +27,7 @@ COPY klamm_tools klamm_tools
 COPY controller controller
 COPY broker broker
 COPY docs docs
+COPY proto/klamm proto/klamm
 RUN /opt/build/bin/hatchling build --target wheel \
  && /opt/klamm/bin/pip install --no-index dist/*.whl \
  && /opt/klamm/bin/python -m compileall -q /opt/klamm/lib
