@@ -49,85 +49,98 @@ variable() {
   docker container inspect --format '{{range .Config.Env}}{{println .}}{{end}}' "$1" | grep "^$2=" | cut -d= -f2-
 }
 
-# Sets `project`, and `services` and `containers` in the same order. A profile is in use if its services exist.
+# containers FILTER FORMAT: lists those of the project's services.
+containers() {
+  docker ps --all --filter "label=com.docker.compose.project=$project" \
+    --filter label=com.docker.compose.oneoff=False --filter "label=com.docker.compose.service$1" --format "$2"
+}
+
+# container SERVICE: its newest container. After a failure, Compose may have left an older one, under another name.
+container() { containers "=$1" '{{.Names}}' | sed -n 1p; }
+
+# Sets `project`, `nodes` and `services`. A profile is in use if its containers exist.
 find_cluster() {
-  local any service container
+  local any
   any=$(docker ps --all --quiet --filter "name=^/?$prefix-(controller|broker)-[0-9]+$" | sed -n 1p)
   [ -n "$any" ] || fail "there is no container named $prefix-controller-1 or the like. For a second cluster, set KLAMM_COPY."
   project=$(label "$any" project)
-  services=()
-  containers=()
-  while read -r service container; do
-    services+=("$service")
-    containers+=("$container")
-  done < <(docker ps --all --filter "label=com.docker.compose.project=$project" \
-    --filter label=com.docker.compose.oneoff=False \
-    --format '{{.Label "com.docker.compose.service"}} {{.Names}}' | grep -E '^((controller|broker)-[0-9]+|console) ' | sort)
+  services=$(containers "" '{{.Label "com.docker.compose.service"}}' | grep -E '^((controller|broker)-[0-9]+|console)$' | sort -u)
+  nodes=$(grep -v console <<< "$services")
 }
 
-# Sets `overrides` to the files that the containers were started with, apart from docker-compose.yml.
-find_overrides() {
-  local container files file first started_in
-  overrides=()
-  for container in "${containers[@]}"; do
-    IFS=, read -ra files <<< "$(label "$container" project.config_files)"
-    # Compose 1.29 keeps the paths as they were typed, and the directory of the first one.
-    first=${files[0]}
-    started_in=$(label "$container" project.working_dir)
-    started_in=${started_in%"/$(dirname "$first")"}
-    for file in "${files[@]:1}"; do
-      [[ $file = /* ]] || file=$started_in/$file
-      # This clone may be another one than that of the running version.
-      [[ $file != */deploy/secure.yml ]] || file=$deploy/secure.yml
-      [ -f "$file" ] || fail "$container was started with $file, which does not exist. Put it back."
-      printf '%s\n' ${overrides[@]+"${overrides[@]}"} | grep -qxF "$file" || overrides+=("$file")
-    done
+# find_files SERVICE: sets `files` to the Compose files with which its container was created.
+find_files() {
+  local container typed file directory started_in
+  container=$(container "$1")
+  IFS=, read -ra typed <<< "$(label "$container" project.config_files)"
+  # Compose 1.29 keeps the paths as they were typed, and the directory of the first one.
+  directory=$(label "$container" project.working_dir)
+  started_in=${directory%"/$(dirname "${typed[0]}")"}
+  [ "$started_in/$(dirname "${typed[0]}")" = "$directory" ] || [ "$(dirname "${typed[0]}")" = . ] || started_in=$PWD
+  typed[0]=$directory/$(basename "${typed[0]}")
+  files=()
+  for file in "${typed[@]}"; do
+    [[ $file = /* ]] || file=$started_in/$file
+    case $file in  # The running version may come from another clone.
+      */deploy/docker-compose.yml | */deploy/secure.yml) file=$deploy/$(basename "$file") ;;
+    esac
+    [ -f "$file" ] ||
+      fail "$container was started with $(basename "$file"), but there is no $file. Put it there, or run this in the directory in which you started the cluster."
+    files+=("$file")
   done
 }
 
-# Exports the variables of the Compose files, with the values that the containers have.
+# Exports the variables of docker-compose.yml, with the values that the containers have.
 restore_variables() {
-  local index container listeners name file
-  for index in "${!services[@]}"; do
-    container=${containers[index]}
-    [[ ${services[index]} = broker-* ]] || continue
-    CLUSTER_ID=$(variable "$container" CLUSTER_ID)
-    KAFKA_CREATE_TOPICS=$(variable "$container" KAFKA_CREATE_TOPICS)
-    KLAMM_BIND_ADDRESS=$(docker container inspect --format '{{(index .HostConfig.PortBindings "9464/tcp" 0).HostIp}}' "$container")
-    listeners=$(variable "$container" KAFKA_ADVERTISED_LISTENERS)
-    listeners=${listeners##*HOST://}
-    KLAMM_ADVERTISED_HOST=${listeners%:*}
-    export CLUSTER_ID KAFKA_CREATE_TOPICS KLAMM_BIND_ADDRESS KLAMM_ADVERTISED_HOST KLAMM_COPY=${KLAMM_COPY:-}
-    break
+  local broker listeners
+  broker=$(container "$(grep -m 1 broker <<< "$nodes")")
+  CLUSTER_ID=$(variable "$broker" CLUSTER_ID)
+  KAFKA_CREATE_TOPICS=$(variable "$broker" KAFKA_CREATE_TOPICS || true)
+  KLAMM_BIND_ADDRESS=$(docker container inspect --format '{{(index .HostConfig.PortBindings "9464/tcp" 0).HostIp}}' "$broker")
+  listeners=$(variable "$broker" KAFKA_ADVERTISED_LISTENERS)
+  listeners=${listeners##*HOST://}
+  listeners=${listeners%%,*}
+  KLAMM_ADVERTISED_HOST=${listeners%:*}
+  export CLUSTER_ID KAFKA_CREATE_TOPICS KLAMM_BIND_ADDRESS KLAMM_ADVERTISED_HOST KLAMM_COPY=${KLAMM_COPY:-}
+}
+
+# restore_own_variables FILE: exports those of a user's file, unless they are set. A container shows one only if
+# the file passes it on under the same name: `NAME: ${NAME}`, or just `NAME`.
+restore_own_variables() {
+  local text name
+  text=$(sed -E 's/(^| )#.*//; s/\$\$//g' "$1" | tr -d "\"'\r")
+  for name in $(grep -oE '\$\{?[A-Za-z_][A-Za-z0-9_]*' <<< "$text" | tr -d '${' | sort -u); do
+    if [ -n "${!name+set}" ] || grep -qs "^$name=" "$(dirname "${files[0]}")/.env"; then
+      continue
+    fi
+    grep -qE "(^|[^A-Za-z0-9_])${name}[:=] *[$][{]?$name(:?[-?][^}]*)?[}]? *(\$|[],])" <<< "$text" && export_from_container "$name" ||
+      fail "$1 uses \$$name, and the containers do not show its value. Run this again with $name set as at the cluster's start, or empty if it was not set."
   done
-  for file in ${overrides[@]+"${overrides[@]}"}; do
-    for name in $(sed 's/^ *#.*//; s/\$\$//g' "$file" | grep -oE '\$\{?[A-Za-z_][A-Za-z0-9_]*' | tr -d '${' | sort -u); do
-      restore_variable "$name" "$file"
-    done
+  for name in $(tr '[],{}' '\n' <<< "$text" | sed -nE 's/^[ -]*([A-Z][A-Z0-9_]*)(: *(null|~)?)? *$/\1/p' | sort -u); do
+    [ -n "${!name+set}" ] || export_from_container "$name" || true
   done
 }
 
-# restore_variable NAME FILE: a container shows a user's own variable only if it has one of the same name.
-restore_variable() {
-  local container value
-  for container in "${containers[@]}"; do
-    if value=$(variable "$container" "$1") && grep -qE "$1[:=] *[\"']?\\$\\{?$1" "$2"; then
+export_from_container() {
+  local service value
+  for service in $services; do
+    if value=$(variable "$(container "$service")" "$1"); then
       export "$1=$value"
       return
     fi
   done
-  [ -n "${!1+set}" ] || grep -qs "^$1=" "$deploy/.env" ||
-    fail "$2 uses \$$1, and the containers do not show its value. Run this again with $1 set as at the cluster's start, or empty if it was not set."
+  return 1
 }
 
+# compose SERVICE ARGUMENT…: runs Compose with the files of that service.
 compose() {
   local command=(docker compose) file
   docker compose version > /dev/null 2>&1 || command=(docker-compose)
-  command+=(--project-name "$project" --file "$deploy/docker-compose.yml")
-  for file in ${overrides[@]+"${overrides[@]}"}; do
+  find_files "$1"
+  for file in "${files[@]}"; do
     command+=(--file "$file")
   done
-  "${command[@]}" "$@" < /dev/null
+  "${command[@]}" --project-name "$project" "${@:2}" < /dev/null
 }
 
 # state CONTAINER: prints nothing if there is none.
@@ -149,19 +162,20 @@ has_failed() {
 # gate controller|broker|in-sync SECONDS: asks the new version, in a container that no step replaces.
 gate() { docker exec "$helper" python -m klamm_tools.container.upgrade_gate "$@"; }
 
-# replace INDEX OPTION…: Compose leaves a container alone if it is running and up to date.
+# replace SERVICE OPTION…: Compose leaves a container alone if it is running and up to date.
 replace() {
-  [ "$(state "${containers[$1]}")" != paused ] || docker unpause "${containers[$1]}" > /dev/null
-  compose up --detach --no-deps --no-build "${@:2}" "${services[$1]}" ||
-    fail "Compose could not replace ${services[$1]}. Correct that, and run this again."
+  [ "$(state "$(container "$1")")" != paused ] || docker unpause "$(container "$1")" > /dev/null
+  compose "$1" up --detach --no-deps --no-build "${@:2}" "$1" ||
+    fail "Compose could not replace $1. Correct that, and run this again."
 }
 
 wait_until_ready() {
-  local container=${containers[$1]} deadline=$((SECONDS + timeout_s))
+  local container deadline=$((SECONDS + timeout_s))
+  container=$(container "$1")
   until is_ready "$container"; do
     if [ "$(state "$container")" != running ] || [ "$SECONDS" -ge "$deadline" ]; then
       docker logs --tail 10 "$container" >&2 || true
-      fail "${services[$1]} is not ready, so no other node was touched after it. Read \`docker logs $container\`, correct the cause, and run this again: it begins with that node."
+      fail "$1 is not ready, so no other node was touched after it. Read \`docker logs $container\`, correct the cause, and run this again: it begins with that node."
     fi
     sleep 1
   done
@@ -169,63 +183,63 @@ wait_until_ready() {
 
 wait_until_in_sync() {
   gate in-sync "$timeout_s" ||
-    fail "some replicas are not in sync after $timeout_s s. Run this again once \`klamm status\` says that all are."
+    fail "some replicas are not in sync after $timeout_s s. Run this again once they are. If a broker cannot catch up, correct the cause and stop its container: the next run then replaces it first."
 }
 
 find_cluster
-find_overrides
 restore_variables
-
-failed=()
-working=()
-for index in "${!services[@]}"; do
-  [ "${services[index]}" != console ] || continue
-  if has_failed "${containers[index]}"; then failed+=("$index"); else working+=("$index"); fi
+for service in $services; do
+  find_files "$service"
+  for file in "${files[@]}"; do
+    [[ $file = "$deploy"/docker-compose.yml || $file = "$deploy"/secure.yml ]] || restore_own_variables "$file"
+  done
 done
-if [ ${#failed[@]} -gt 1 ] && ! $force; then
-  names=$(for index in "${failed[@]}"; do printf ' %s' "${services[index]}"; done)
-  fail "several nodes are not ready:$names. Nothing was changed. Bring them back, or replace them all at once with --force."
+
+failed=
+working=
+for node in $nodes; do
+  if has_failed "$(container "$node")"; then failed+=" $node"; else working+=" $node"; fi
+done
+if [ "$(wc -w <<< "$failed")" -gt 1 ] && ! $force; then
+  fail "several nodes are not ready:$failed. Nothing was changed. Bring them back, or replace them all at once with --force."
 fi
 
+any_node=$(sed -n 1p <<< "$nodes")
 if $build; then
-  compose build controller-1 || fail "the image could not be built. Nothing was changed."
+  compose "$any_node" build controller-1 || fail "the image could not be built. Nothing was changed."
 fi
 
 # Its name also keeps a second upgrade from starting.
 [ -z "$(state "$helper")" ] ||
   fail "another upgrade is running. If it is not, run \`docker rm --force $helper\`."
-compose run --detach --no-deps --name "$helper" console sleep infinity > /dev/null
+compose "$any_node" run --detach --no-deps --name "$helper" console sleep infinity > /dev/null
 trap 'docker rm --force --volumes "$helper" > /dev/null' EXIT
 
-if [ ${#failed[@]} -gt 0 ]; then
-  for index in "${failed[@]}"; do
-    echo "${services[index]} is not ready, so it is replaced first."
-    replace "$index" --force-recreate
-  done
-  for index in "${failed[@]}"; do
-    wait_until_ready "$index"
-  done
-  $force || wait_until_in_sync
-fi
+for node in $failed; do
+  echo "$node is not ready, so it is replaced first."
+  replace "$node" --force-recreate
+done
+for node in $failed; do
+  wait_until_ready "$node"
+done
+[ -z "$failed" ] || $force || wait_until_in_sync
 
-for index in ${working[@]+"${working[@]}"}; do
-  service=${services[index]}
+for node in $working; do
+  must_get_in_sync=true
   if $force; then
-    gate in-sync 0 2> /dev/null && must_get_in_sync=true || must_get_in_sync=false
+    gate in-sync 0 2> /dev/null || must_get_in_sync=false
   else
-    must_get_in_sync=true
-    for condition in in-sync "${service%-*}"; do
-      gate "$condition" "$SETTLE_S" ||
-        fail "the cluster cannot spare $service, which was not touched. Follow the advice above, or accept an outage with --force."
-    done
+    gate "${node%-*}" "$SETTLE_S" ||
+      fail "the cluster cannot spare $node, which was not touched. Follow the advice above, or accept an outage with --force."
   fi
-  replace "$index"
-  wait_until_ready "$index"
-  ! $must_get_in_sync || wait_until_in_sync
-  echo "$service is up to date."
+  before=$(containers "=$node" '{{.ID}}')
+  replace "$node"
+  if [ "$(containers "=$node" '{{.ID}}')" != "$before" ]; then
+    wait_until_ready "$node"
+    ! $must_get_in_sync || wait_until_in_sync
+  fi
+  echo "$node is up to date."
 done
 
-for index in "${!services[@]}"; do
-  [ "${services[index]}" != console ] || replace "$index"
-done
+[ -z "$(container console)" ] || replace console
 echo "All nodes run $(docker exec "$helper" klamm --version)."

@@ -13,11 +13,13 @@ from klamm.config import load, node, security
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
 from klamm.config.security import TlsConfig
-from klamm.config.settings import ConfigError, Problems, resolve
+from klamm.config.settings import ConfigError, Problems, Settings, resolve
 from klamm.config.sources import ConfigEntry
 from klamm.rpc.transport import Transport
 from klamm.security import certificates
 from klamm.security.principals import rules_of
+
+PORT_MAX = 65_535
 
 NO_CLUSTER_ID = (
     "cluster.id is not set, so the node starts only if `kafka-storage format` or an earlier start "
@@ -50,6 +52,8 @@ def check(arguments: load.Arguments, environment: Mapping[str, str]) -> Verdict:
         for role in roles:
             with _collected_in(problems):
                 _CHECKS[role](entries)
+        if roles and not problems.sentences:
+            _check_own_ports(entries, settings, roles, problems)
     return Verdict(roles, tuple(problems.sentences), tuple(warnings))
 
 
@@ -72,6 +76,24 @@ def _check_broker(entries: tuple[ConfigEntry, ...]) -> None:
 
 
 _CHECKS = {"controller": _check_controller, "broker": _check_broker}
+
+
+def _check_own_ports(
+    entries: tuple[ConfigEntry, ...], settings: Settings, roles: tuple[str, ...], problems: Problems
+) -> None:
+    """Find the clashes that the node would only notice when it opens its ports."""
+    kind = BrokerConfig if "broker" in roles else ControllerConfig
+    first = kind.from_sources(entries).http_port
+    if not first:
+        return
+    ports = range(first, first + len(roles))  # With both roles, the controller takes the next one.
+    if ports[-1] > PORT_MAX:
+        problems.add(
+            f"klamm.http.port must be below {PORT_MAX}, because the controller takes the next port"
+        )
+    for listener in settings.members("listeners"):
+        if listener.rpartition(":")[2] in map(str, ports):
+            problems.add(f"klamm.http.port={first} needs the port of the listener {listener}")
 
 
 def _check_port(tls: TlsConfig | None) -> None:

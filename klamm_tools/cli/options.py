@@ -38,7 +38,6 @@ CommandConfigOption = Annotated[
     typer.Option(
         "--command-config",
         metavar="FILE",
-        envvar="KLAMM_COMMAND_CONFIG",
         help="A Kafka client configuration file: security.protocol, ssl.…, sasl.…",
     ),
 ]

@@ -32,6 +32,7 @@ from klamm.common.identity import Identity
 from klamm.config.listeners import format_address, parse_bootstrap_servers
 from klamm.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.net import lookups
+from klamm_tools import COMMAND_CONFIG_VARIABLE
 from klamm_tools.admin_client.controllers import ControllerApi, are_secured, bootstrap_servers_of
 from klamm_tools.cli import diagnosis
 from klamm_tools.cli.network import Network
@@ -128,7 +129,11 @@ def find(
         UnreachableError: There is no such cluster.
         CommandError: `command_config` cannot be read.
     """
-    return with_command_config(_find(directory, controller, bootstrap_server), command_config)
+    target = _find(directory, controller, bootstrap_server)
+    default = os.environ.get(COMMAND_CONFIG_VARIABLE)
+    if command_config is None and default and target.directory is None:  # Or else it has its own.
+        command_config = Path(default)
+    return with_command_config(target, command_config)
 
 
 def with_command_config(target: Target, command_config: Path | None) -> Target:

@@ -2,7 +2,7 @@
 
     python -m klamm_tools.container.upgrade_gate controller|broker|in-sync SECONDS
 
-It waits until the cluster can spare a node of that kind, or until all replicas are in sync. If that
+It waits until all replicas are in sync, and the cluster can spare a node of the given kind. If that
 takes too long, it prints what `klamm status` says, and exits with 1.
 """
 
@@ -23,9 +23,9 @@ Verdict = Mapping[str, Mapping[str, Any]]
 def is_open(gate: str, verdict: Verdict) -> bool:
     """Whether the upgrade may go on. What is unknown counts as no."""
     writes = verdict["writes"]
-    if gate == "in-sync":
-        return writes["answer"] == "yes" and not writes["partitions"]["under_replicated"]
-    return bool(verdict["tolerance"][f"{gate}s"])
+    if writes["answer"] != "yes" or writes["partitions"]["under_replicated"]:
+        return False
+    return gate == "in-sync" or bool(verdict["tolerance"][f"{gate}s"])
 
 
 def _look(gate: str) -> tuple[bool, str]:

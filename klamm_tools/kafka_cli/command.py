@@ -13,6 +13,7 @@ from klamm.common import text_files
 from klamm.common.errors import ApiError, CommitUnknownError, KlammError
 from klamm.common.gc_tuning import collect_rarely
 from klamm.common.interrupts import repeat_lost_interrupts
+from klamm_tools import COMMAND_CONFIG_VARIABLE
 from klamm_tools.terminal import ProgressLine, printable, printable_lines
 
 if TYPE_CHECKING:
@@ -150,7 +151,7 @@ def run_with_quorum_client(
 
 def command_config(options: argparse.Namespace) -> str | None:
     """The file of --command-config, or else that of the environment, as for `klamm`."""
-    return options.command_config or os.environ.get("KLAMM_COMMAND_CONFIG") or None
+    return options.command_config or os.environ.get(COMMAND_CONFIG_VARIABLE) or None
 
 
 def client_config(path: str | None) -> "tuple[float, LinkSecurity]":

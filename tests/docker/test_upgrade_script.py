@@ -24,6 +24,7 @@ VARIABLES = {
     "CLUSTER_ID": "MkU3OEVBNTcwNTJENDM2Qg",
     "KLAMM_ADVERTISED_HOST": "localhost",
     "KAFKA_LOG_RETENTION_HOURS": "77",
+    "KAFKA_LOG_RETENTION_BYTES": "999999999",
 }
 OVERRIDE = """\
 services:
@@ -31,6 +32,7 @@ services:
     environment:
       KAFKA_LOG_RETENTION_HOURS: ${KAFKA_LOG_RETENTION_HOURS:-1}
       KAFKA_NUM_PARTITIONS: ${PARTITIONS}
+      KAFKA_LOG_RETENTION_BYTES:
 """
 
 
@@ -106,7 +108,7 @@ def test_from_the_released_version(released: None) -> None:
     assert set(inspect("Image")) == {docker("inspect", "--format={{json .Id}}", "klamm").strip()}
     assert inspect("HostConfig.PortBindings") == ports
     environment = inspect("Config.Env")[4]
-    for text in (VARIABLES["CLUSTER_ID"], "HOST://localhost:19592", "RETENTION_HOURS=77"):
+    for text in (VARIABLES["CLUSTER_ID"], "HOST://localhost:19592", "HOURS=77", "BYTES=999999999"):
         assert text in environment
 
     klamm("topics", "create", "single", "--replication-factor", "1")

@@ -113,8 +113,8 @@ def test_a_secured_node_has_no_open_port(name: str, tmp_path: Path) -> None:
     [
         ("yes", 0, (1, 1), {"in-sync", "controller", "broker"}),
         ("yes", 0, (0, 1), {"in-sync", "broker"}),
-        ("yes", 2, (1, 0), {"controller"}),
-        ("partly", 0, (1, 0), {"controller"}),
+        ("yes", 2, (1, 0), set()),
+        ("partly", 0, (1, 0), set()),
         ("unknown", None, (None, None), set()),
     ],
 )

@@ -105,3 +105,13 @@ def test_it_loads_the_certificates(
     assert checked(capsys, file, *tls)["valid"]
     (problem,) = checked(capsys, file, *tls, "ssl.principal.mapping.rules=RULE:(")["problems"]
     assert problem.startswith("ssl.principal.mapping.rules")
+
+
+@pytest.mark.parametrize("port", [9_091, 9_093, 65_535])
+def test_it_finds_a_clash_of_the_nodes_own_ports(
+    port: int, file: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    listeners = "listeners=PLAINTEXT://localhost:9092,CONTROLLER://localhost:9093"
+    keys = ("process.roles=broker,controller", listeners, f"klamm.http.port={port}")
+    (problem,) = checked(capsys, file, *keys)["problems"]
+    assert problem.startswith("klamm.http.port")
