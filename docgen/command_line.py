@@ -52,7 +52,8 @@ If several local clusters are running, no command guesses which one you mean: ea
 
 `--command-config FILE` gives the client configuration for a [secure](../how-to/secure-a-cluster.md)
 cluster, as for Kafka's tools. It is not needed for local clusters started with `klamm up --secure`.
-The variable `KLAMM_COMMAND_CONFIG` names a default file for other clusters, also for Kafka's commands.
+The variable `KLAMM_COMMAND_CONFIG` names a default file for other clusters, and for Kafka's
+commands.
 `--timeout SECONDS` sets the timeout. Without it, a large change to topics gets the default for each
 part of its work. `--output json` (`-o json`) prints JSON instead of a table.
 

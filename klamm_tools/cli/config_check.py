@@ -12,14 +12,13 @@ from klamm.common.errors import StartError
 from klamm.config import load, node, security
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
+from klamm.config.listeners import PORT_MAX
 from klamm.config.security import TlsConfig
 from klamm.config.settings import ConfigError, Problems, Settings, resolve
 from klamm.config.sources import ConfigEntry
 from klamm.rpc.transport import Transport
 from klamm.security import certificates
 from klamm.security.principals import rules_of
-
-PORT_MAX = 65_535
 
 NO_CLUSTER_ID = (
     "cluster.id is not set, so the node starts only if `kafka-storage format` or an earlier start "
