@@ -104,7 +104,7 @@ class Cluster:
 
     def fetch(self, node: Node, max_bytes: int = ALL_BYTES) -> None:
         """One fetch of a follower, and the change of the ISR that it may lead to."""
-        node.partition.log.flush()
+        node.partition.queue_flush(lambda: None)  # As the fetcher does: a batch may wait for it.
         answer, records = response_to_fetch(
             self.leader.partition, node.partition, node.id, node.broker_epoch, max_bytes
         )
