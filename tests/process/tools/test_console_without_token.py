@@ -55,6 +55,8 @@ def call_every_route(client: httpx.Client, name: str) -> None:
     """`name` is used for topics and groups."""
     for template, methods in client.get("/openapi.json").json()["paths"].items():
         path = re.sub("{topic}|{group}", name, template.replace("{cluster_id}", "-"))
+        if path == "/api/changes":
+            path += "?offset=0"
         for method in methods:
             status = client.request(method, re.sub("{.*?}", "0", path), json=BODY).status_code
             assert status in ((200, 400, 404) if method == "get" else (403,)), (method, path)
