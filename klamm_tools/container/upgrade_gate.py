@@ -52,7 +52,7 @@ def main(gate: str, timeout_s: float) -> None:
             return
         if time.monotonic() >= deadline_s:
             sys.exit(state)
-        time.sleep(POLL_S)
+        time.sleep(POLL_S)  # The verdict combines several nodes' reports, so no watch announces it.
 
 
 if __name__ == "__main__":

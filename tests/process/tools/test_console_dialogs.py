@@ -25,6 +25,7 @@ from tests.process.console_page import press, shows, text, until
 pytestmark = [
     pytest.mark.process,
     pytest.mark.system,
+    # CI installs both, and KLAMM_REQUIRE_TOOLS=1 turns this skip into a failure.
     pytest.mark.skipif(BROWSER is None or DRIVER is None, reason="needs chromium and chromedriver"),
 ]
 

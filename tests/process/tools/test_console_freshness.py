@@ -42,6 +42,7 @@ from tests.unit.klamm_tools.admin_client.events import altered, log
 pytestmark = [
     pytest.mark.process,
     pytest.mark.system,
+    # CI installs both, and KLAMM_REQUIRE_TOOLS=1 turns this skip into a failure.
     pytest.mark.skipif(BROWSER is None or DRIVER is None, reason="needs chromium and chromedriver"),
 ]
 
